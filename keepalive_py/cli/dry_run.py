@@ -15,7 +15,12 @@ from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
-from keepalive_py.diagnosis.blockers import Conditions, forwarding_problem, translated_families, unforwarded
+from keepalive_py.diagnosis.blockers import (
+    Conditions,
+    cut_off_servers,
+    forwarding_problem,
+    translated_families,
+)
 from keepalive_py.diagnosis.services import services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import decide
@@ -67,13 +72,13 @@ def nat_requirements(config: Config, dataplane: str) -> list[str]:
 
     def find() -> list[str]:
         off = frozenset(filter(is_forwarding_off, translated_families(config)))
-        conditions = Conditions(forwarding_off=off, routed=(Forwarding.NAT,))
+        conditions = Conditions(forwarding_off=off, routed_methods=(Forwarding.NAT,))
         with contextlib.closing(Host()) as host:
             services = services_of(config, config.virtual_servers if off else ())
             problems = [
                 forwarding_problem(service)
                 for service in services
-                if unforwarded(service, conditions, host.is_local)
+                if cut_off_servers(service, conditions, host.is_local)
             ]
         return [f"{problem}, run `{problem.remedy}`" for problem in merged(problems)]
 

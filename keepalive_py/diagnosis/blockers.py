@@ -2,7 +2,7 @@
 
 The node gives up a virtual address only if all its services have a blocker, and no local program uses it.
 `component` gathers the `Conditions`, and passes the resulting `Fitness` to the node. The doctor also uses
-`unforwarded` and `is_cut_off`.
+`cut_off_servers` and `clients_certainly_fail`.
 """
 
 from __future__ import annotations
@@ -33,15 +33,19 @@ NO_ROUTE: Final = "this node has no default route to the clients"
 class Conditions:
     """The facts about the node from which blockers follow. The default is a node without any fault."""
 
-    absent: str = ""  # why there is no dataplane
+    no_dataplane_reason: str = ""  # why there is no dataplane
     forwarding_off: frozenset[Family] = frozenset()  # the families that the kernel does not forward
-    routed: tuple[Forwarding, ...] = TRANSLATED  # the methods that need the kernel's forwarding
+    routed_methods: tuple[Forwarding, ...] = TRANSLATED  # the methods that need the kernel's forwarding
     refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)  # `refusals_by_service`
     has_ipvs: bool = False
-    programs: frozenset[Listener] = frozenset()  # the sockets for which `may_serve_clients` holds
+    listeners: frozenset[Listener] = frozenset()  # the sockets for which `may_serve_clients` holds
     used_locally: frozenset[ServiceKey] = frozenset()  # services of which this node is itself a client
-    unrouted: frozenset[Family] = frozenset()  # families without the route of `require_default_route`
-    unharmed: frozenset[Family] = frozenset()  # families that have lost no packet since forwarding went off
+    lacking_default_route: frozenset[Family] = (
+        frozenset()
+    )  # families without the route of `require_default_route`
+    families_without_drops: frozenset[Family] = (
+        frozenset()
+    )  # families that have lost no packet since forwarding went off
 
 
 def may_serve_clients(listener: Listener) -> bool:
@@ -67,12 +71,12 @@ def translated_families(config: Config) -> set[Family]:
     return families
 
 
-def is_shared(service: Service, programs: Iterable[Listener]) -> bool:
+def is_shared(service: Service, listeners: Iterable[Listener]) -> bool:
     """Return whether a program listens on the address, which may be all that its clients want."""
-    return service.address is not None and any(program.takes(service.address) for program in programs)
+    return service.address is not None and any(listener.takes(service.address) for listener in listeners)
 
 
-def user_of(address: Address, managed: ManagedAddresses, conditions: Conditions) -> Listener | None:
+def local_program_at(address: Address, managed: ManagedAddresses, conditions: Conditions) -> Listener | None:
     """Return a local program that serves clients on `address`, or None.
 
     The node keeps an address for such a program, even if it cannot forward the address's virtual servers.
@@ -83,27 +87,27 @@ def user_of(address: Address, managed: ManagedAddresses, conditions: Conditions)
       the node has the default route for its answers.
     - If there is no dataplane, no program counts.
     """
-    if conditions.absent:
+    if conditions.no_dataplane_reason:
         return None
-    programs = [program for program in conditions.programs if program.takes(address)]
+    listeners = [listener for listener in conditions.listeners if listener.takes(address)]
     if managed.is_announced_by_bgp(address):
-        if family_of(address) in conditions.unrouted:
+        if family_of(address) in conditions.lacking_default_route:
             return None
-        programs = [program for program in programs if program.endpoint.address == address]
-    return min(programs, key=lambda program: program.endpoint.port, default=None)
+        listeners = [listener for listener in listeners if listener.endpoint.address == address]
+    return min(listeners, key=lambda listener: listener.endpoint.port, default=None)
 
 
-def kept_addresses(
+def kept_address_problems(
     blockers: Iterable[tuple[ServiceKey, str]], managed: ManagedAddresses, conditions: Conditions
 ) -> Iterator[Problem]:
     """Yield the addresses that BGP goes on announcing only because of a program."""
     # The addresses that would be given up if there were no programs.
-    blocked = fitness(blockers, managed, replace(conditions, programs=frozenset())).blockers
+    blocked = fitness(blockers, managed, replace(conditions, listeners=frozenset())).blockers
     for address, reason in blocked.items():
-        user = user_of(address, managed, conditions)
-        if user is not None and managed.is_announced_by_bgp(address):
+        listener = local_program_at(address, managed, conditions)
+        if listener is not None and managed.is_announced_by_bgp(address):
             what = "stays announced for a local program, although this node cannot forward its services"
-            evidence = f"{reason}; the program listens on {user.protocol.name} {user.endpoint}"
+            evidence = f"{reason}; the program listens on {listener.protocol.name} {listener.endpoint}"
             remedy = "fix that cause, or drain the address"
             yield Problem("address_kept", what, f"VIP {address}", evidence, remedy)
 
@@ -130,7 +134,7 @@ def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[Ser
     return result
 
 
-def unforwarded(
+def cut_off_servers(
     service: Service, conditions: Conditions, is_local: Callable[[Address], bool]
 ) -> list[Server]:
     """Return the servers whose answers are lost because IP forwarding is off.
@@ -140,14 +144,14 @@ def unforwarded(
     """
     if service.key.family not in conditions.forwarding_off:
         return []
-    if service.key in conditions.used_locally and service.key.family in conditions.unharmed:
+    if service.key in conditions.used_locally and service.key.family in conditions.families_without_drops:
         return []
-    routed = (server for server in service.servers if server.forwarding in conditions.routed)
+    routed = (server for server in service.servers if server.forwarding in conditions.routed_methods)
     return [server for server in routed if not is_local(server.endpoint.address)]
 
 
-def is_cut_off(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> bool:
-    """Return whether the clients of the servers `cut_off`, the result of `unforwarded`, certainly fail.
+def clients_certainly_fail(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> bool:
+    """Return whether the clients of the servers `cut_off`, the result of `cut_off_servers`, certainly fail.
 
     The exception is UDP with NAT in IPVS: IPVS delivers the requests even while forwarding is off, and the
     protocol may need no answers. It does not apply to FULLNAT, which the dataplane refuses to set up then.
@@ -172,14 +176,15 @@ def route_problem(family: Family) -> Problem:
 
 
 def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> str:
-    """Return why no server of a service can be reached, or "". `cut_off` is the result of `unforwarded`."""
+    """Return why no server of a service can be reached, or "". `cut_off` is the result of
+    `cut_off_servers`."""
     refused = conditions.refusals.get(service.table_key, {})
-    if conditions.absent:
-        return conditions.absent
-    if is_cut_off(service, conditions, cut_off) and len(cut_off) == len(service.servers):
+    if conditions.no_dataplane_reason:
+        return conditions.no_dataplane_reason
+    if clients_certainly_fail(service, conditions, cut_off) and len(cut_off) == len(service.servers):
         return f"{dotted(FORWARDING[service.key.family])} is 0"
     methods = {server.forwarding for server in service.servers}
-    if service.key.family in conditions.unrouted and methods and methods <= set(TRANSLATED):
+    if service.key.family in conditions.lacking_default_route and methods and methods <= set(TRANSLATED):
         return NO_ROUTE
     if all(server.forwarding is Forwarding.FNAT for server in service.servers) and AddLocalAddress in refused:
         return refused[AddLocalAddress]
@@ -201,29 +206,33 @@ def fitness(
     - A mark service with a blocker counts against the addresses whose `vip` block names it. It counts against
       the other managed addresses only if there is no dataplane at all.
     """
-    absent = conditions.absent
+    no_dataplane_reason = conditions.no_dataplane_reason
     reasons: dict[Address, list[str]] = {}
-    marks: dict[Family, dict[int, str]] = {family: {} for family in Family}
+    mark_blockers: dict[Family, dict[int, str]] = {family: {} for family in Family}
     for key, reason in blockers:
         if key.endpoint is None:
-            marks[key.family][key.fwmark] = reason
+            mark_blockers[key.family][key.fwmark] = reason
         else:
             reasons.setdefault(key.endpoint.address, []).append(reason)
     for vip in managed.vips:
-        known = marks[family_of(vip.address)]
+        blocker_by_mark = mark_blockers[family_of(vip.address)]
         for name in vip.services:
-            if name.protocol is None and name.fwmark in known:
-                reasons.setdefault(vip.address, []).append(known[name.fwmark])
-    if absent:
+            if name.protocol is None and name.fwmark in blocker_by_mark:
+                reasons.setdefault(vip.address, []).append(blocker_by_mark[name.fwmark])
+    if no_dataplane_reason:
         for address in managed.named:
-            if marks[family_of(address)]:
-                reasons.setdefault(address, [absent])
+            if mark_blockers[family_of(address)]:
+                reasons.setdefault(address, [no_dataplane_reason])
 
     def is_in_use(address: Address) -> bool:
         has_working_service = "" in reasons.get(address, ())
-        has_working_mark = "" in marks[family_of(address)].values()
-        return has_working_service or has_working_mark or user_of(address, managed, conditions) is not None
+        has_working_mark = "" in mark_blockers[family_of(address)].values()
+        return (
+            has_working_service
+            or has_working_mark
+            or local_program_at(address, managed, conditions) is not None
+        )
 
     in_use = frozenset(filter(is_in_use, {*reasons, *managed.named}))
     blocked = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
-    return Fitness(blocked, in_use, bool(absent))
+    return Fitness(blocked, in_use, bool(no_dataplane_reason))

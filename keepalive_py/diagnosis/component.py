@@ -1,7 +1,7 @@
 """The daemon's own diagnosis: cheap, periodic examinations of whether this node can serve.
 
-It reports problems, and tells the node which addresses to give up because it cannot forward them. Each kind
-of examination is called a look, and repeats at its own pace:
+It reports problems, and tells the node which addresses to give up because it cannot forward them. Four
+monitors repeat, each at its own pace:
 
 - "forwarding": the kernel's forwarding, default routes and refused changes (`blockers`);
 - "DPVS": whether DPVS runs (`dpvs_watch`);
@@ -33,14 +33,20 @@ from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.blockers import Conditions
 from keepalive_py.diagnosis.config_checks import repaired_settings
-from keepalive_py.diagnosis.differences import Differences
+from keepalive_py.diagnosis.differences import DefeatedRules
 from keepalive_py.diagnosis.dpvs_watch import DpvsWatch
 from keepalive_py.diagnosis.expired_syns import ExpiredSyns
-from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
+from keepalive_py.diagnosis.half_open import (
+    MIN_STUCK,
+    UNPROVEN,
+    HalfOpenTracker,
+    read_sample,
+    traffic_fingerprint,
+)
 from keepalive_py.diagnosis.handshake_counts import HandshakeCounter, Result
 from keepalive_py.diagnosis.handshakes import Handshakes, RecentClients
 from keepalive_py.diagnosis.host import local_programs, unforwarded_packets, without_default_route
-from keepalive_py.diagnosis.node_checks import NodeChecks, routed_methods
+from keepalive_py.diagnosis.node_checks import NodeChecks, methods_needing_forwarding
 from keepalive_py.diagnosis.refusals import Refusals
 from keepalive_py.diagnosis.report import problems_of
 from keepalive_py.diagnosis.served import Served, is_suspicion
@@ -67,18 +73,19 @@ __all__ = ["Diagnosis", "DiagnosisSource"]
 
 T = TypeVar("T")
 
-INTERVAL: Final = 1.0  # s between two looks at the forwarding, at DPVS and at the connections
-INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and the firewall
-# The share of one processor that each kind of look may use. `Pace` lengthens the pause after a costly look.
-LOOK_SHARE: Final = 0.01
-# The lower share of the network look on a node with several batches, where that look always has work to do.
-BATCH_SHARE: Final = 0.004
+INTERVAL: Final = 1.0  # s between two runs of the monitors "forwarding", "DPVS" and "connections"
+INSPECTION_INTERVAL: Final = 2.0  # s between two runs of the monitor "network"
+# The share of one processor that each monitor may use. `Pace` lengthens the pause after a costly run.
+CPU_SHARE: Final = 0.01
+# The lower share of the network monitor on a node with several batches, where that monitor always has work to
+# do.
+BATCHED_CPU_SHARE: Final = 0.004
 # One inspection covers so many virtual servers, and of each so many addresses and real servers.
 BATCH_SIZE = 64
 MAX_ADDRESSES = 16
 MAX_SERVERS = 32
-# The key in `_inspected` of the problems that were found before the last reload.
-EARLIER: Final = -1
+# The key in `_batch_problems` of the problems that were found before the last reload.
+BEFORE_RELOAD: Final = -1
 MAX_NAMED: Final = 3  # servers in the text of a problem
 
 
@@ -92,7 +99,7 @@ class DiagnosisSource:
 
 
 class Diagnosis(Component):
-    """The component that runs the looks. It is idle without virtual servers, and with an explicit
+    """The component that runs the monitors. It is idle without virtual servers, and with an explicit
     `--dataplane memory`."""
 
     name = "diagnosis"
@@ -103,25 +110,29 @@ class Diagnosis(Component):
         self._dataplane = source.writer.dataplane
         self._node = node
         self._config = Config()
-        self._settings: list[Problem] = []  # the problems that the configuration itself shows
-        # By the name of each look: its repeating task, the problems that it has found, and its rate limit.
-        self._looks: defaultdict[str, Condition] = defaultdict(Condition)
-        self._found: defaultdict[str, Condition] = defaultdict(Condition)
+        self._config_problems: list[Problem] = []  # the problems that the configuration itself shows
+        # By the name of each monitor: its repeating task, the problems that it has found, and its rate limit.
+        self._monitors: defaultdict[str, Condition] = defaultdict(Condition)
+        self._problems: defaultdict[str, Condition] = defaultdict(Condition)
         self._paces: dict[str, Pace] = {}
         # The two steps of `_watch_refusals` read the counters of all servers. That is costly, so they have
         # their own rate limits, which a reload does not reset.
-        self._suspects_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
-        self._counters_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
-        # The state of the looks "forwarding" and "DPVS".
-        self._families: set[Family] = set()  # that need forwarding
+        self._suspects_pace = Pace(ROUTINE, share=CPU_SHARE, interval=0)
+        self._counters_pace = Pace(ROUTINE, share=CPU_SHARE, interval=0)
+        # The state of the monitors "forwarding" and "DPVS".
+        self._translated_families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
-        self._evaluated: Config | None = None  # the configuration that was evaluated under `_conditions`
+        self._evaluated_config: Config | None = (
+            None  # the configuration that was evaluated under `_conditions`
+        )
         self._dpvs: DpvsWatch | None = None
-        # The state of the look "network".
-        self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
+        # The state of the monitor "network".
+        self._batch_problems: dict[
+            int, list[Problem]
+        ] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
         self._served: Served | None = None  # created with the first problem that clients could refute
-        # The state of the look "connections".
+        # The state of the monitor "connections".
         self._tracker = HalfOpenTracker()
         self._clients = RecentClients()
         self._expired_syns = ExpiredSyns()
@@ -131,18 +142,19 @@ class Diagnosis(Component):
         # The services that this node was seen to use as a client while forwarding was off.
         self._used_locally = frozenset[ServiceKey]()
         # The kernel's counts of unforwarded packets at the time when forwarding was first found off.
-        self._unforwarded: dict[Family, int] = {}
-        # The `traffic_stamp` at the last sample. While it is unchanged, no new sample is needed.
-        self._stamp = ""
+        self._initial_drops: dict[Family, int] = {}
+        # The `traffic_fingerprint` at the last sample. While it is unchanged, no new sample is needed.
+        self._sampled_fingerprint = ""
 
     async def prepare(self, config: Config) -> None:
-        """Pause the looks: in the middle of a reload they would compare the old file with the new table."""
+        """Pause the monitors: in the middle of a reload they would compare the old file with the new
+        table."""
         await self.close(keep_table=True)
 
     async def configure(self, config: Config) -> None:
-        """Start the looks.
+        """Start the monitors.
 
-        The first look at the forwarding is awaited, so that the blockers are known before the announcer and
+        The first run of "forwarding" is awaited, so that the blockers are known before the announcer and
         VRRP take addresses.
         """
         await self.close(keep_table=True)
@@ -150,48 +162,57 @@ class Diagnosis(Component):
         if PoolChange.between(self._config, config) is None:
             # Start again at the first batch. The old problems stay until all batches have been examined.
             self._next_batch = 0
-            self._inspected = {EARLIER: self._inspected_problems()}
+            self._batch_problems = {BEFORE_RELOAD: self._network_problems()}
         self._config = config
-        self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
+        self._config_problems = merged(
+            problem for _, problem in repaired_settings(self._source.diagnostics())
+        )
         is_kernel = self._dataplane.name in KERNEL_DATAPLANES
-        if not config.virtual_servers or not (is_kernel or self._dataplane.name == DPVS or self._missing):
-            self._inspected = {}
-            for condition in (*self._looks.values(), *self._found.values()):
+        if not config.virtual_servers or not (
+            is_kernel or self._dataplane.name == DPVS or self._fallback_reason
+        ):
+            self._batch_problems = {}
+            for condition in (*self._monitors.values(), *self._problems.values()):
                 condition.forget()
             self._node.set_fitness(Fitness())
             return
-        self._families = blockers.translated_families(config) if is_kernel else set()
-        self._evaluated = None
-        await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
+        self._translated_families = blockers.translated_families(config) if is_kernel else set()
+        self._evaluated_config = None
+        await self._repeat("forwarding", self._watch_forwarding, INTERVAL, awaits_first_run=True)
         if self._dataplane.name == DPVS:
             is_first = self._dpvs is None  # its process must be known before an address depends on it
             self._dpvs = self._dpvs or DpvsWatch(cast("DpvsDataplane", self._dataplane), self._writer)
-            await self._repeat("DPVS", self._watch_dpvs, INTERVAL, waits=is_first)
+            await self._repeat("DPVS", self._watch_dpvs, INTERVAL, awaits_first_run=is_first)
         if is_kernel:
             await self._repeat("connections", self._watch_connections, INTERVAL)
             await self._repeat(
-                "network", self._inspect, INSPECTION_INTERVAL, waits=any(self._inspected.values())
+                "network",
+                self._watch_network,
+                INSPECTION_INTERVAL,
+                awaits_first_run=any(self._batch_problems.values()),
             )
             has_batches = len(config.virtual_servers) > BATCH_SIZE
-            self._paces["network"].share = BATCH_SHARE if has_batches else LOOK_SHARE
+            self._paces["network"].share = BATCHED_CPU_SHARE if has_batches else CPU_SHARE
 
     async def follow_pools(self, change: PoolChange) -> None:
-        """Continue the looks where they are. They reach the new servers in their normal order."""
+        """Continue the monitors where they are. They reach the new servers in their normal order."""
         self._config = change.config
-        self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
+        self._config_problems = merged(
+            problem for _, problem in repaired_settings(self._source.diagnostics())
+        )
         if self._dataplane.name in KERNEL_DATAPLANES and change.alters(blockers.translated_families):
-            self._families = blockers.translated_families(change.config)
-            await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
+            self._translated_families = blockers.translated_families(change.config)
+            await self._repeat("forwarding", self._watch_forwarding, INTERVAL, awaits_first_run=True)
 
     async def release(self, *, keep_table: bool) -> None:
         await self.close(keep_table=keep_table)
 
     async def close(self, *, keep_table: bool) -> None:
-        for look in self._looks.values():
-            await look.pause()
+        for monitor in self._monitors.values():
+            await monitor.pause()
 
     def problems(self) -> list[Problem]:
-        return self._settings
+        return self._config_problems
 
     def status(self) -> dict[str, Any]:
         """Return how the sampled handshakes of each service have ended."""
@@ -212,66 +233,77 @@ class Diagnosis(Component):
         return Handshakes(completed, self._tracker.stuck, self._tracker.overtaken)
 
     @property
-    def _outage(self) -> str:
+    def _dpvs_outage(self) -> str:
         return self._dpvs.outage if self._dpvs else ""
 
     @property
-    def _missing(self) -> str:
+    def _fallback_reason(self) -> str:
         """Why the services are only kept in memory, although the operator did not ask for that."""
         return str(getattr(self._dataplane, "stands_in_because", ""))
 
-    # ------------------------------------------------------------ the looks
+    # ------------------------------------------------------------ the monitors
 
     async def _repeat(
-        self, subject: str, look: Callable[[], Awaitable[float]], interval: float, *, waits: bool = False
+        self,
+        subject: str,
+        monitor: Callable[[], Awaitable[float]],
+        interval: float,
+        *,
+        awaits_first_run: bool = False,
     ) -> None:
-        """Run `look` periodically. It returns the processor time that it took, which can lengthen the pause.
+        """Run `monitor` periodically. It returns the processor time that it took, which can lengthen the
+        pause.
 
-        While a look fails, the problems of its last successful run stay. With `waits`, the first run is now
-        and is awaited. Otherwise it is after `interval` seconds.
+        While a monitor fails, the problems of its last successful run stay. With `awaits_first_run`, the
+        first run is now and is awaited. Otherwise it is after `interval` seconds.
         """
-        pace = self._paces.setdefault(subject, Pace(ROUTINE, share=LOOK_SHARE, interval=interval))
+        pace = self._paces.setdefault(subject, Pace(ROUTINE, share=CPU_SHARE, interval=interval))
         pace.pause = interval
 
         async def attempt() -> None:
-            pace.after(await look())
+            pace.after(await monitor())
 
         failure = Problem("diagnosis_failed", f"cannot examine the {subject} of this node")
-        if waits:
-            await self._looks[subject].keep(attempt, failure, every=lambda: pace.pause)
+        if awaits_first_run:
+            await self._monitors[subject].keep(attempt, failure, every=lambda: pace.pause)
         else:
-            self._looks[subject].start(attempt, failure, every=lambda: pace.pause, is_due=False)
+            self._monitors[subject].start(attempt, failure, every=lambda: pace.pause, is_due=False)
 
     async def _in_thread(self, work: Callable[[], T]) -> tuple[T, float]:
         return await timed_in_thread(self._config.global_defs.net_namespace_ipvs, work)
 
     def _set_problems(self, subject: str, problems: list[Problem]) -> None:
-        self._found[subject].set(problems)
+        self._problems[subject].set(problems)
 
     async def _watch_forwarding(self) -> float:
         """Update the blockers. The cost is given as 0, so that the pause never grows: the other nodes depend
         on this node giving up its addresses quickly."""
-        lost: dict[Family, int] = {}
-        unrouted = frozenset[Family]()
-        if self._families:
-            (lost, unrouted), _ = await self._in_thread(self._read_forwarding)
-        off = frozenset(lost)
-        self._unforwarded = {family: self._unforwarded.get(family, lost[family]) for family in off}
+        drop_counts: dict[Family, int] = {}
+        lacking_default_route = frozenset[Family]()
+        if self._translated_families:
+            (drop_counts, lacking_default_route), _ = await self._in_thread(self._read_forwarding)
+        forwarding_off = frozenset(drop_counts)
+        self._initial_drops = {
+            family: self._initial_drops.get(family, drop_counts[family]) for family in forwarding_off
+        }
         refused = self._writer.step_error_log.logged.values()
         conditions = Conditions(
-            absent=self._outage or ("there is no dataplane" if self._missing else ""),
-            forwarding_off=off,
-            unrouted=unrouted,
-            unharmed=frozenset(family for family in off if lost[family] == self._unforwarded[family]),
-            used_locally=self._used_locally if off else frozenset(),
+            no_dataplane_reason=self._dpvs_outage
+            or ("there is no dataplane" if self._fallback_reason else ""),
+            forwarding_off=forwarding_off,
+            lacking_default_route=lacking_default_route,
+            families_without_drops=frozenset(
+                family for family in forwarding_off if drop_counts[family] == self._initial_drops[family]
+            ),
+            used_locally=self._used_locally if forwarding_off else frozenset(),
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
         )
         if conditions != Conditions():  # something is wrong
-            programs, _ = await self._in_thread(local_programs)
-            conditions = replace(conditions, programs=programs)
+            listeners, _ = await self._in_thread(local_programs)
+            conditions = replace(conditions, listeners=listeners)
         before = self._conditions
         config = self._config
-        if conditions == before and config is self._evaluated:
+        if conditions == before and config is self._evaluated_config:
             return 0.0
         problems = list[Problem]()
         fitness = Fitness()
@@ -280,17 +312,19 @@ class Diagnosis(Component):
             (problems, fitness), _ = await self._in_thread(
                 lambda: _find_blockers(config, marks, conditions, self._dataplane.name)
             )
-        problems += map(blockers.route_problem, unrouted)
-        if self._missing:
+        problems += map(blockers.route_problem, lacking_default_route)
+        if self._fallback_reason:
             what = "no traffic is balanced"
             remedy = "load the module ip_vs or nf_tables, and restart the daemon"
-            if os.strerror(errno.EPERM) in self._missing:
+            if os.strerror(errno.EPERM) in self._fallback_reason:
                 remedy = "give the daemon CAP_NET_ADMIN, and restart it"
-            problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
-        if before is not None and before.forwarding_off - off and conditions.refusals:
+            problems.append(
+                Problem("no_dataplane", what, "", self._fallback_reason, remedy, Severity.CRITICAL)
+            )
+        if before is not None and before.forwarding_off - forwarding_off and conditions.refusals:
             self._writer.schedule_read()  # forwarding is on again, so retry the refused local addresses
         self._conditions = conditions
-        self._evaluated = config
+        self._evaluated_config = config
         self._set_problems("forwarding", problems)
         self._node.set_fitness(fitness)
         return 0.0
@@ -301,43 +335,45 @@ class Diagnosis(Component):
         The first is the kernel's count of dropped packets, for each family whose forwarding is off. The
         second is the families that lack the default route of `require_default_route`.
         """
-        families = self._families
-        lost = {family: unforwarded_packets(family) for family in families if is_forwarding_off(family)}
+        families = self._translated_families
+        drop_counts = {
+            family: unforwarded_packets(family) for family in families if is_forwarding_off(family)
+        }
         needs_route = self._config.global_defs.require_default_route
-        return lost, without_default_route(families) if needs_route else frozenset()
+        return drop_counts, without_default_route(families) if needs_route else frozenset()
 
     async def _watch_dpvs(self) -> float:
         assert self._dpvs is not None
-        self._set_problems("DPVS", await self._dpvs.look())
+        self._set_problems("DPVS", await self._dpvs.poll())
         return 0.0
 
-    async def _inspect(self) -> float:
+    async def _watch_network(self) -> float:
         """Examine the next batch of virtual servers, unless the daemon is busy with more urgent work."""
         if registry.current().busy_period.is_on:
             return 0.0
         config = self._config
         start = self._next_batch
-        served = self._served.places(time.monotonic()) if self._served else ()
-        self._inspected[start], cost = await self._in_thread(
+        served = self._served.locations(time.monotonic()) if self._served else ()
+        self._batch_problems[start], cost = await self._in_thread(
             lambda: _inspect(config, start, self._dataplane.name, served)
         )
-        if self._served is None and any(map(is_suspicion, self._inspected[start])):
-            # Start to record where clients get through. Clearing the stamp forces a first sample.
+        if self._served is None and any(map(is_suspicion, self._batch_problems[start])):
+            # Start to record where clients get through. Clearing the fingerprint forces a first sample.
             self._served = Served()
-            self._stamp = ""
+            self._sampled_fingerprint = ""
         self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
         if not self._next_batch:
-            self._inspected.pop(EARLIER, None)
-        problems = self._inspected_problems()
-        if problems and {held.state for held in self._node.addresses()} == {AddressState.STANDBY}:
+            self._batch_problems.pop(BEFORE_RELOAD, None)
+        problems = self._network_problems()
+        if problems and {address.state for address in self._node.addresses()} == {AddressState.STANDBY}:
             # Only clients can show that the address is routed, and a backup has none.
             problems = [problem for problem in problems if problem.kind != "address_hidden"]
         self._set_problems("network", merged(problems))
         return cost
 
-    def _inspected_problems(self) -> list[Problem]:
+    def _network_problems(self) -> list[Problem]:
         problems = []
-        for batch in self._inspected.values():
+        for batch in self._batch_problems.values():
             problems += batch
         return problems
 
@@ -389,8 +425,8 @@ class Diagnosis(Component):
     def _sample_connections(self, owners: Owners) -> Counter[tuple[ServiceKey, Result]]:
         """Return the handshakes that have ended since the last sample, by service."""
         results = Counter[tuple[ServiceKey, Result]]()
-        stamp = traffic_stamp(self._dataplane.name)
-        if not stamp or stamp != self._stamp or self._tracker.has_half_open:
+        fingerprint = traffic_fingerprint(self._dataplane.name)
+        if not fingerprint or fingerprint != self._sampled_fingerprint or self._tracker.has_half_open:
             sample = self._expired_syns.add_to(read_sample(self._dataplane.name), time.monotonic())
             self._tracker.update(sample)
             self._clients.update(sample, time.monotonic())
@@ -406,7 +442,7 @@ class Diagnosis(Component):
                         for sampled in sample
                         if sampled.state not in UNPROVEN and ip_address(sampled.client) in host.own_addresses
                     }
-        self._stamp = stamp
+        self._sampled_fingerprint = fingerprint
         return results
 
 
@@ -417,29 +453,35 @@ def _find_blockers(
     suspected = []
     reasons = []
     if conditions.forwarding_off:
-        conditions = replace(conditions, routed=routed_methods(dataplane), has_ipvs=dataplane == IPVS)
+        conditions = replace(
+            conditions, routed_methods=methods_needing_forwarding(dataplane), has_ipvs=dataplane == IPVS
+        )
     with contextlib.closing(Host()) as host:
-        own = host.own_addresses if conditions.forwarding_off else set()
+        own_addresses = host.own_addresses if conditions.forwarding_off else set()
     for service in services_of(config, config.virtual_servers, marks):
-        cut_off = blockers.unforwarded(
-            service, conditions, lambda address: address in own or address.is_loopback
+        cut_off = blockers.cut_off_servers(
+            service, conditions, lambda address: address in own_addresses or address.is_loopback
         )
         if cut_off:
-            suspected.append((service, blockers.is_cut_off(service, conditions, cut_off)))
+            suspected.append((service, blockers.clients_certainly_fail(service, conditions, cut_off)))
         reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
     # The daemon's own sockets are no reason to keep an address.
-    ours = own_inodes() if conditions.programs else set()
-    programs = frozenset(program for program in conditions.programs if program.inode not in ours)
-    conditions = replace(conditions, programs=programs)
+    daemon_inodes = own_inodes() if conditions.listeners else set()
+    listeners = frozenset(program for program in conditions.listeners if program.inode not in daemon_inodes)
+    conditions = replace(conditions, listeners=listeners)
     managed = ManagedAddresses(config)
     fitness = blockers.fitness(reasons, managed, conditions)
-    problems = list(blockers.kept_addresses(reasons, managed, conditions))
-    for service, is_cut_off in suspected:
-        user = None if service.address is None else blockers.user_of(service.address, managed, conditions)
-        may_be_unused = service.key in conditions.used_locally or user is not None
-        is_certain = is_cut_off and not may_be_unused
+    problems = list(blockers.kept_address_problems(reasons, managed, conditions))
+    for service, clients_fail in suspected:
+        listener = (
+            None
+            if service.address is None
+            else blockers.local_program_at(service.address, managed, conditions)
+        )
+        may_be_unused = service.key in conditions.used_locally or listener is not None
+        is_certain = clients_fail and not may_be_unused
         # An uncertain problem is reported only once the kernel has really dropped packets.
-        if is_certain or service.key.family not in conditions.unharmed:
+        if is_certain or service.key.family not in conditions.families_without_drops:
             problems.append(blockers.forwarding_problem(service, is_certain=is_certain))
     return merged(problems), fitness
 
@@ -451,13 +493,13 @@ def _inspect(config: Config, start: int, dataplane: str, served: Collection[str]
     dropped.
     """
     with contextlib.closing(NodeChecks(config, dataplane)) as checks:
-        differences = Differences(checks, Policies(config))
+        defeated_rules = DefeatedRules(checks, Policies(config))
         problems = []
         for vs in config.virtual_servers[start : start + BATCH_SIZE]:
             for service in islice(services_of(config, [vs]), MAX_ADDRESSES):
                 shortened = replace(service, servers=service.servers[:MAX_SERVERS])
                 problems += problems_of(checks.examine(shortened))
-                problems += differences.of(service)
+                problems += defeated_rules.problems(service)
         return merged(
             problem for problem in problems if not (is_suspicion(problem) and problem.where in served)
         )

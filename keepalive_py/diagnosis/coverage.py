@@ -22,7 +22,9 @@ from keepalive_py.net import Endpoint
 from keepalive_py.plan.table import ServiceEntry
 from keepalive_py.wire.tcp import RST
 
-SPREADING: Final = frozenset(("rr", "wrr", "lc", "wlc"))  # schedulers that soon give each server a turn
+ROTATING_SCHEDULERS: Final = frozenset(
+    ("rr", "wrr", "lc", "wlc")
+)  # schedulers that soon give each server a turn
 SMALL_POOL: Final = 8  # servers
 # A server counts as hidden after this many connections without data. Fewer could be chance.
 MISSED_TURNS: Final = 3
@@ -36,46 +38,50 @@ MAX_NAMED: Final = 4  # servers in a note
 class Coverage:
     """Tells the watch whether to go on, and the report which servers of a TCP service it has not seen.
 
-    `entry` is the service in the table. `look_up` returns the server that the kernel lists for a client,
-    because the packets of DR do not show it."""
+    `entry` is the service in the table. `server_of_client` returns the server that the kernel lists for a
+    client, because the packets of DR do not show it."""
 
     def __init__(
-        self, service: Service, entry: ServiceEntry, look_up: Callable[[Endpoint], Server | None]
+        self, service: Service, entry: ServiceEntry, server_of_client: Callable[[Endpoint], Server | None]
     ) -> None:
         self._service = service
-        self._look_up = look_up
+        self._server_of_client = server_of_client
         serving = {end for end, destination in entry.destinations.items() if destination.weight}
-        self._usable = [
+        self._active_servers = [
             server for server in service.servers if serving & {server.endpoint, _without_port(server)}
         ]
-        is_spreading = entry.service.scheduler in SPREADING and not entry.service.persistence_timeout
-        self._takes_turns = is_spreading and len(self._usable) <= SMALL_POOL
+        is_rotating = entry.service.scheduler in ROTATING_SCHEDULERS and not entry.service.persistence_timeout
+        self._expects_all_servers = is_rotating and len(self._active_servers) <= SMALL_POOL
 
-    def wants_more(self, seen: Iterable[Connection]) -> bool:
+    def wants_more(self, watched: Iterable[Connection]) -> bool:
         """Return whether connections keep coming, and may still reach a server that no client has tried."""
-        own = self._own(seen)
-        if not self._takes_turns or not any(connection.has_data for connection in own):
+        connections = self._connections_to_service(watched)
+        if not self._expects_all_servers or not any(connection.has_data for connection in connections):
             return False
-        if _age(own[-1]) > MAX_SILENCE:
+        if _age(connections[-1]) > MAX_SILENCE:
             return False
-        if any(map(_is_failing, own)):  # there is a fault to report, whatever the other servers do
+        if any(map(_is_failing, connections)):  # there is a fault to report, whatever the other servers do
             return False
-        clients = [connection for connection in own if connection.has_data]
-        return len(clients) < ENOUGH_CLIENTS * len(self._usable) and bool(self._without(clients))
+        clients = [connection for connection in connections if connection.has_data]
+        return len(clients) < ENOUGH_CLIENTS * len(self._active_servers) and bool(
+            self._unreached_servers(clients)
+        )
 
-    def finding(self, seen: Iterable[Connection]) -> Finding | None:
+    def finding(self, watched: Iterable[Connection]) -> Finding | None:
         """Return a finding that names the servers that no client has tried, or None.
 
         Its outcome is UNTESTED if one of them is hidden, and otherwise OK with a note.
         """
-        own = self._own(seen)
-        answered = sum(connection.has_answer for connection in own)
-        unseen = self._without(filter(_is_conclusive, own)) if answered else []
+        connections = self._connections_to_service(watched)
+        answered_count = sum(connection.has_answer for connection in connections)
+        unseen = self._unreached_servers(filter(_is_conclusive, connections)) if answered_count else []
         if not unseen:
             return None
-        if self._takes_turns and answered >= MISSED_TURNS * len(self._usable):
-            turns = Counter(self._server_of(connection) for connection in own if not connection.has_data)
-            hidden = [server for server in unseen if turns[server] >= MISSED_TURNS]
+        if self._expects_all_servers and answered_count >= MISSED_TURNS * len(self._active_servers):
+            empty_connections = Counter(
+                self._server_of(connection) for connection in connections if not connection.has_data
+            )
+            hidden = [server for server in unseen if empty_connections[server] >= MISSED_TURNS]
             if hidden:
                 cause = "its turns went to connections without data, such as a scanner's; run it again"
                 return untested(
@@ -83,15 +89,15 @@ class Coverage:
                 )
         return passed(Step.SERVER, f"not seen with a client: {_names(unseen)}")
 
-    def _own(self, seen: Iterable[Connection]) -> list[Connection]:
+    def _connections_to_service(self, watched: Iterable[Connection]) -> list[Connection]:
         key = self._service.key
-        return [connection for connection in seen if connection.service.key == key and connection.is_tcp]
+        return [connection for connection in watched if connection.service.key == key and connection.is_tcp]
 
-    def _without(self, connections: Iterable[Connection]) -> list[Server]:
+    def _unreached_servers(self, connections: Iterable[Connection]) -> list[Server]:
         """Return the usable servers that got none of these connections, or [] if the server of one connection
         is unknown."""
         reached = set(map(self._server_of, connections))
-        return [] if None in reached else [server for server in self._usable if server not in reached]
+        return [] if None in reached else [server for server in self._active_servers if server not in reached]
 
     def _server_of(self, connection: Connection) -> Server | None:
         # Take a request that has passed this node, if there is one: it shows the translated destination.
@@ -102,7 +108,7 @@ class Coverage:
                     return server
             elif server.forwarding is Forwarding.TUN and server.endpoint.address == target.address:
                 return server
-        return self._look_up(connection.client)
+        return self._server_of_client(connection.client)
 
 
 def _without_port(server: Server) -> Endpoint:

@@ -24,19 +24,19 @@ from keepalive_py.net import NFTABLES, Family
 from keepalive_py.problem import Problem
 
 
-class Differences:
+class DefeatedRules:
     """Searches the firewall for rules that this node's dataplane defeats. The methods block."""
 
-    def __init__(self, checks: NodeChecks, lists: Policies) -> None:
+    def __init__(self, checks: NodeChecks, access_policies: Policies) -> None:
         self._checks = checks
-        self._filters = InputFilters(checks, lists)
+        self._filters = InputFilters(checks, access_policies)
         self._rules: dict[tuple[Hook, Family], list[tuple[BaseChain, str, Rule]]] = {}
 
-    def of(self, service: Service) -> list[Problem]:
+    def problems(self, service: Service) -> list[Problem]:
         """Return the problems of a service. Plain IPVS, whose packets pass `input`, has none."""
         if self._checks.passes_input:
             return []
-        find = self._late_mark if service.address is None else self._translation
+        find = self._late_mark_problems if service.address is None else self._dnat_problems
         problems: list[Problem] = []
         # If the rules cannot be read, `NodeChecks` reports that at its firewall step.
         with contextlib.suppress(KeepaliveError, OSError):
@@ -54,16 +54,20 @@ class Differences:
             self._rules[hook, family] = rules
         return self._rules[hook, family]
 
-    def _translation(self, service: Service) -> Iterator[Problem]:
+    def _dnat_problems(self, service: Service) -> Iterator[Problem]:
         """Find rules that translate packets to the service. A connection gets only one destination NAT, so
         such a rule keeps the dataplane from balancing it."""
-        end = service.key.endpoint
-        assert end is not None
-        dataplane = self._checks.forwarder if self._checks.is_patched else NFTABLES
-        for base, chain, rule in self._rules_at(Hook.PREROUTING, end.family):
+        virtual = service.key.endpoint
+        assert virtual is not None
+        dataplane = self._checks.dataplane_label if self._checks.has_fullnat_patches else NFTABLES
+        for base, chain, rule in self._rules_at(Hook.PREROUTING, virtual.family):
             if base.is_nat and change_of(rule) is Change.DNAT:
-                is_port = nft_rules.keeps_port(rule) or not end.port or sets_value(rule, end.port.to_bytes(2))
-                if is_port and sets_value(rule, end.address.packed):
+                has_same_port = (
+                    nft_rules.keeps_port(rule)
+                    or not virtual.port
+                    or sets_value(rule, virtual.port.to_bytes(2))
+                )
+                if has_same_port and sets_value(rule, virtual.address.packed):
                     yield Problem(
                         "translated_to_service",
                         "packets that a rule translates to the service are not balanced",
@@ -72,18 +76,19 @@ class Differences:
                         "remove the rule, and add a virtual_server for the address and port that it matches",
                     )
 
-    def _late_mark(self, service: Service) -> Iterator[Problem]:
+    def _late_mark_problems(self, service: Service) -> Iterator[Problem]:
         """Find rules that set the service's firewall mark only after the dataplane has seen the packet."""
-        wanted = service.key.fwmark.to_bytes(4, sys.byteorder)
+        mark = service.key.fwmark.to_bytes(4, sys.byteorder)
         for hook in (Hook.PREROUTING, Hook.INPUT):
             for base, chain, rule in self._rules_at(hook, service.key.family):
                 is_late = hook is Hook.INPUT or (
-                    base.priority > self._checks.priority and (self._checks.is_patched or not base.is_nat)
+                    base.priority > self._checks.priority
+                    and (self._checks.has_fullnat_patches or not base.is_nat)
                 )
-                if is_late and change_of(rule) is Change.MARK and sets_value(rule, wanted):
+                if is_late and change_of(rule) is Change.MARK and sets_value(rule, mark):
                     yield Problem(
                         "mark_too_late",
-                        f"a rule sets the mark after {self._checks.forwarder} has looked for it",
+                        f"a rule sets the mark after {self._checks.dataplane_label} has looked for it",
                         str(service.key),
                         rule_name(base.table, chain, rule.handle),
                         f"put the rule in {self._checks.early_chain}",

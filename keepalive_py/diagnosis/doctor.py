@@ -3,7 +3,7 @@
 For each service, `Doctor.examine` collects findings from four sources:
 
 1. the configuration, the table and the kernel's settings (`node_checks`);
-2. the traced packets of real clients, each connection summed up as a sighting (`watch`, `trace_checks`);
+2. the traced packets of real clients, each connection summed up as a `TraceResult` (`watch`, `trace_checks`);
 3. probes to the real servers (`path_checks`);
 4. samples of the kernel's connections, which show completed and stuck handshakes (`half_open`).
 
@@ -35,7 +35,7 @@ from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.diagnosis import blockers, mtu
 from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_server_at
 from keepalive_py.diagnosis.coverage import Coverage
-from keepalive_py.diagnosis.differences import Differences
+from keepalive_py.diagnosis.differences import DefeatedRules
 from keepalive_py.diagnosis.evidence import Evidence, weigh
 from keepalive_py.diagnosis.expired_syns import ExpiredSyns
 from keepalive_py.diagnosis.half_open import (
@@ -59,8 +59,8 @@ from keepalive_py.diagnosis.report import Finding, Outcome, Report, Step, failed
 from keepalive_py.diagnosis.services import Server, Service, services_of
 from keepalive_py.diagnosis.suspects import suspects
 from keepalive_py.diagnosis.trace_checks import (
-    Sighting,
     TraceChecks,
+    TraceResult,
     advice_for_late_answers,
     closing_servers,
     may_answer_late,
@@ -136,10 +136,10 @@ class Doctor:
         else:
             self._dataplane = DPVS if agent_of(config) else in_use()
         # The problems that the configuration itself shows, each with its virtual server.
-        self._settings = [
+        self._config_problems = [
             (virtual_server_at(config, span), problem) for span, problem in repaired_settings(diagnostics)
         ]
-        self._lists = Policies(config)
+        self._access_policies = Policies(config)
         self._table: Table | None = None  # None if it cannot be read
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
@@ -159,7 +159,7 @@ class Doctor:
         self._listed: dict[tuple[bytes, int], Session] = {}
         self._listed_at = 0.0
         # For each service, the finding about its servers that no watched client has tried.
-        self._unseen: dict[ServiceKey, Finding] = {}
+        self._coverage_findings: dict[ServiceKey, Finding] = {}
 
     def examine(self, virtual_servers: Sequence[VirtualServer], only: Endpoint | None = None) -> Examination:
         """Examine these virtual servers. `only` selects one address of a group; its port 0 stands for any.
@@ -174,10 +174,12 @@ class Doctor:
         examined = []
         for service in services_of(self._config, virtual_servers, marks):
             if only is None or service.is_at(only):
-                report = Report(str(service.key), [*self._configuration(service), self._in_table(service)])
+                report = Report(
+                    str(service.key), [*self._configuration_findings(service), self._table_finding(service)]
+                )
                 examined.append((replace(service, servers=service.servers + service.sorry), report))
         for service, report in examined:
-            report.findings.append(self._client_address(service))
+            report.findings.append(self._client_address_finding(service))
             self._result.reports.append(report)
         if self._dataplane in KERNEL_DATAPLANES:
             with contextlib.closing(NodeChecks(self._config, self._dataplane)) as checks:
@@ -213,14 +215,16 @@ class Doctor:
         finally:
             await dataplane.close()
 
-    def _configuration(self, service: Service) -> list[Finding]:
-        failures = [failed(Step.CONFIGURATION, problem) for vs, problem in self._settings if vs is service.vs]
+    def _configuration_findings(self, service: Service) -> list[Finding]:
+        failures = [
+            failed(Step.CONFIGURATION, problem) for vs, problem in self._config_problems if vs is service.vs
+        ]
         methods = sorted({server.forwarding.value for server in service.servers})
         return failures or [
             passed(Step.CONFIGURATION, f"{', '.join(methods)}, real servers: {len(service.servers)}")
         ]
 
-    def _in_table(self, service: Service) -> Finding:
+    def _table_finding(self, service: Service) -> Finding:
         if self._table is None:
             return untested(Step.TABLE, "it cannot be read")
         entry = self._table.get(service.table_key)
@@ -255,21 +259,26 @@ class Doctor:
                 }
         baseline = self._observe(is_baseline=True)
         self._unordered = {connection_of(session) for session in baseline if session.state in HALF_OPEN}
-        sightings = self._watch(checks, examined)
+        traced = self._watch(checks, examined)
         paths = self._examine_node(checks, examined)
-        sample = self._probe(checks, examined, paths, sightings)
-        self._weigh(checks, examined, sightings, sample)
+        sample = self._probe(checks, examined, paths, traced)
+        self._weigh(checks, examined, traced, sample)
 
     def _examine_node(
         self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]
     ) -> list[list[Path]]:
         """Add the findings that need no packet. Return for each service the paths that are to be probed."""
         off = frozenset(filter(is_forwarding_off, Family))
-        conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
+        conditions = blockers.Conditions(
+            forwarding_off=off, routed_methods=checks.routed_methods, has_ipvs=checks.has_ipvs
+        )
         paths: list[list[Path]] = []
         budget = MAX_PROBED
         for service, report in examined:
-            report.findings += [*checks.examine(service), self._forwarding(checks, service, conditions)]
+            report.findings += [
+                *checks.examine(service),
+                self._forwarding_finding(checks, service, conditions),
+            ]
             report.findings += withdrawn_address(self._config, checks.host, service, self._daemon_problems)
             report.findings += moved_connections(self._config, service)
             if len(service.servers) > budget:
@@ -283,7 +292,7 @@ class Doctor:
         self,
         checks: NodeChecks,
         examined: Sequence[tuple[Service, Report]],
-        sightings: Mapping[ServiceKey, Sequence[Sighting]],
+        traced: Mapping[ServiceKey, Sequence[TraceResult]],
         sample: Sequence[Session],
     ) -> None:
         """Collect for each service the evidence of its clients, and revise its findings by that."""
@@ -293,7 +302,7 @@ class Doctor:
         # sample of the nftables dataplane is read from conntrack.
         is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
         tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
-        differences = Differences(checks, self._lists)
+        defeated_rules = DefeatedRules(checks, self._access_policies)
         # A half-open connection counts against its server only if the server has completed no later one. If
         # its start time is unknown, any completed connection of that server may be later, so it is left out.
         working = set(map(target_of, self._completed.values()))
@@ -305,10 +314,10 @@ class Doctor:
         for service, report in examined:
             address = service.address
             packed = address.packed if address else None
-            seen = sightings.get(service.key, [])
+            seen = traced.get(service.key, [])
             denied = self._denied_clients(service, seen)
             # A client that an access list denies is meant to fail, and says nothing about the service.
-            seen = [sighting for sighting in seen if sighting.client not in denied or sighting.is_complete]
+            seen = [result for result in seen if result.client not in denied or result.is_complete]
 
             proven = [session for session in by_address.get(packed, []) if session.state not in UNPROVEN]
             served = {client for client, _ in self._clients_of(service, proven)}
@@ -323,42 +332,44 @@ class Doctor:
                     translations = self._sessions_of(service, tracked.get(packed, []))
                     report.findings += suspects(checks, service, translations, has_served=bool(served))
             if may_answer_late(service, self._config.global_defs.expected_problems):
-                seen = [sighting._replace(is_waiting=False) for sighting in seen]
-            _note_service(report, seen, has_handshakes=bool(new) and not self._client)
+                seen = [result._replace(is_waiting=False) for result in seen]
+            _set_client_flags(report, seen, has_handshakes=bool(new) and not self._client)
 
             # The service may have no remote clients here: another node has its address, or a local program
             # listens on that address and may be all that clients want.
             is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
             is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
             evidence = Evidence(
-                sightings=seen,
+                traced=seen,
                 served=served,
                 stuck=stuck if len(stuck) >= MIN_STUCK else (),
-                is_named=self._client is not None,
+                is_client_named=self._client is not None,
                 new=new,
                 may_be_unused=all(map(checks.host.is_local, served)) if served else is_idle,
             )
             report.findings = weigh(service, report.findings, evidence)
 
-            if unseen := self._unseen.get(service.key):
+            if unseen := self._coverage_findings.get(service.key):
                 report.findings.append(unseen)
                 report.gap = unseen.note if unseen.outcome is Outcome.UNTESTED else ""
             if report.is_waiting:
                 advice = advice_for_late_answers(service)
                 report.findings.append(untested(Step.SERVER, f"{ONLY_HANDSHAKES}; {advice}"))
                 report.findings.append(untested(Step.RETURN_PATH, ONLY_HANDSHAKES))
-            report.findings += [failed(Step.FIREWALL, problem) for problem in differences.of(service)]
+            report.findings += [
+                failed(Step.FIREWALL, problem) for problem in defeated_rules.problems(service)
+            ]
             # If other clients are served, the access list just does its job, and is not reported.
             if denied and not report.is_seen:
                 client, why = next(iter(denied.items()))
                 report.findings.append(self._denied_finding(service, client, why))
 
-    def _denied_clients(self, service: Service, seen: Sequence[Sighting]) -> dict[Address, str]:
+    def _denied_clients(self, service: Service, seen: Sequence[TraceResult]) -> dict[Address, str]:
         """Return the watched clients that an access list denies, each with the reason."""
-        clients = [self._client] if self._client else [sighting.client for sighting in seen]
+        clients = [self._client] if self._client else [result.client for result in seen]
         denied = {}
         for client in clients:
-            if why := self._lists.barring(service.vs, client):
+            if why := self._access_policies.barring(service.vs, client):
                 denied[client] = why
         return denied
 
@@ -376,10 +387,10 @@ class Doctor:
 
     def _watch(
         self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]
-    ) -> dict[ServiceKey, list[Sighting]]:
-        """Trace the packets of real clients, and return the sightings of each service."""
+    ) -> dict[ServiceKey, list[TraceResult]]:
+        """Trace the packets of real clients, and return the results for each service."""
         services = list({service.key: service for service, _ in examined[:MAX_WATCHED]}.values())
-        seen: dict[ServiceKey, list[tuple[Connection, Sighting]]] = {}
+        seen: dict[ServiceKey, list[tuple[Connection, TraceResult]]] = {}
         origin = f"from {self._client} " if self._client else ""
         note = f"none {origin}has arrived in {self._wait:g} s"
         note += ": connect while the doctor waits (--wait, --client)"
@@ -392,9 +403,9 @@ class Doctor:
                 drops = rp_filter_drops()
                 keys = [service.key for service in services]
                 tracer = Tracer(keys, self._client, devices, with_conntrack=is_tracked)
-                for connection in self._follow(tracer, services):
-                    sighting = TraceChecks(checks, connection, drops).evaluate()
-                    seen.setdefault(connection.service.key, []).append((connection, sighting))
+                for connection in self._trace_connections(tracer, services):
+                    result = TraceChecks(checks, connection, drops).evaluate()
+                    seen.setdefault(connection.service.key, []).append((connection, result))
         except (KeepaliveError, OSError) as error:
             note = f"cannot watch packets: {error}; use tcpdump, and the counters of the firewall"
         for index, (service, report) in enumerate(examined):
@@ -403,10 +414,11 @@ class Doctor:
             report.findings += closing_servers(seen.get(service.key, ()))
             if not may_answer_late(service, self._config.global_defs.expected_problems):
                 report.findings += silent_servers(seen.get(service.key, ()), self._timeout)
-        return {key: [sighting for _, sighting in evaluated] for key, evaluated in seen.items()}
+        return {key: [result for _, result in evaluated] for key, evaluated in seen.items()}
 
-    def _follow(self, tracer: Tracer, services: Sequence[Service]) -> list[Connection]:
-        """Watch until a client has tried each server, or the time is up. Record the rest in `_unseen`."""
+    def _trace_connections(self, tracer: Tracer, services: Sequence[Service]) -> list[Connection]:
+        """Watch until a client has tried each server, or the time is up. Record the rest in
+        `_coverage_findings`."""
         table = self._table or {}
         expected = self._config.global_defs.expected_problems
         coverages = {
@@ -423,7 +435,7 @@ class Doctor:
         self._listed_at = 0.0
         for key, coverage in coverages.items():
             if finding := coverage.finding(seen):
-                self._unseen[key] = finding
+                self._coverage_findings[key] = finding
         return seen
 
     def _listed_server(self, service: Service, client: Endpoint) -> Server | None:
@@ -441,15 +453,17 @@ class Doctor:
         sessions = [self._listed[end]] if end in self._listed else []
         return next((server for _, server in self._sessions_of(service, sessions)), None)
 
-    def _forwarding(self, checks: NodeChecks, service: Service, conditions: blockers.Conditions) -> Finding:
-        if cut_off := blockers.unforwarded(service, conditions, checks.host.is_local):
-            is_certain = blockers.is_cut_off(service, conditions, cut_off)
+    def _forwarding_finding(
+        self, checks: NodeChecks, service: Service, conditions: blockers.Conditions
+    ) -> Finding:
+        if cut_off := blockers.cut_off_servers(service, conditions, checks.host.is_local):
+            is_certain = blockers.clients_certainly_fail(service, conditions, cut_off)
             return failed(Step.FORWARDING, blockers.forwarding_problem(service, is_certain=is_certain))
         is_installed = checks.has_ipvs and service.table_key in (self._table or {})
         if (
             is_installed
             and service.local
-            and Forwarding.FNAT in conditions.routed
+            and Forwarding.FNAT in conditions.routed_methods
             and read_sysctl(CONNTRACK) == "0"
         ):
             what = "FULLNAT cannot set the source address"
@@ -462,7 +476,7 @@ class Doctor:
             Step.FORWARDING, "not needed" if service.key.family in conditions.forwarding_off else "on"
         )
 
-    def _client_address(self, service: Service) -> Finding:
+    def _client_address_finding(self, service: Service) -> Finding:
         if all(server.forwarding is not Forwarding.FNAT for server in service.servers):
             return untested(Step.CLIENT_ADDRESS, "only a client's packet shows whether its source is kept")
         if self._dataplane == DPVS:
@@ -504,20 +518,24 @@ class Doctor:
         for server in servers:
             route = checks.host.route(server.endpoint.address)
             if route is not None:
-                is_spared = serving and server.endpoint.address not in serving
+                is_out_of_rotation = serving and server.endpoint.address not in serving
                 yield Path(
-                    checks, service, server, route, Severity.WARNING if is_spared else Severity.CRITICAL
+                    checks,
+                    service,
+                    server,
+                    route,
+                    Severity.WARNING if is_out_of_rotation else Severity.CRITICAL,
                 )
 
     def _probe(
         self,
         checks: NodeChecks,
         examined: Sequence[tuple[Service, Report]],
-        of_services: Sequence[list[Path]],
-        sightings: Mapping[ServiceKey, Sequence[Sighting]],
+        paths_by_service: Sequence[list[Path]],
+        traced: Mapping[ServiceKey, Sequence[TraceResult]],
     ) -> list[Session]:
         """Probe the servers and add the findings. Return the last sample of the kernel's connections."""
-        paths = [path for of_service in of_services for path in of_service]
+        paths = [path for service_paths in paths_by_service for path in service_paths]
         first = self._observe()
         try:
             prober = Prober()
@@ -529,7 +547,7 @@ class Doctor:
             return first
         with contextlib.closing(prober):
             began = time.monotonic()
-            probed = (of_service[0].service for of_service in of_services if of_service)
+            probed = (service_paths[0].service for service_paths in paths_by_service if service_paths)
             asked: list[WhoHas] = []
             for service in probed:
                 asked += questions(checks.host, service)
@@ -546,14 +564,16 @@ class Doctor:
         last = self._observe()
         self._stuck = self._tracker.stuck
         self._ask_daemon()
-        for (service, report), of_service in zip(examined, of_services, strict=True):
-            if of_service:
+        for (service, report), service_paths in zip(examined, paths_by_service, strict=True):
+            if service_paths:
                 report.findings += second_owners(checks.host, service, prober, neighbours, checks.managed)
-            for path in of_service:
+            for path in service_paths:
                 report.findings += path.findings(prober)
             # A critical finding already explains any stuck connection, so the connections would add nothing.
-            if of_service and not report.has_failed:
-                report.findings += self._connections(prober, of_service, last, sightings.get(service.key, ()))
+            if service_paths and not report.has_failed:
+                report.findings += self._connection_findings(
+                    prober, service_paths, last, traced.get(service.key, ())
+                )
         return last
 
     # ------------------------------------------------------------ the connections
@@ -620,21 +640,21 @@ class Doctor:
             self._result.gaps.append(f"cannot read the connections: {error}")
             return []
 
-    def _connections(
-        self, prober: Prober, paths: Sequence[Path], sample: Sequence[Session], seen: Sequence[Sighting]
+    def _connection_findings(
+        self, prober: Prober, paths: Sequence[Path], sample: Sequence[Session], seen: Sequence[TraceResult]
     ) -> Iterator[Finding]:
         """Yield the findings about the return path and the tunnel's MTU that the connections of clients
         show."""
-        has_answers = any(sighting.kind == "answers_lost" for sighting in seen)
-        silent = {sighting.server for sighting in seen if sighting.kind == "no_answer"}
+        has_answers = any(result.kind == "answers_lost" for result in seen)
+        silent = {result.server for result in seen if result.kind == "no_answer"}
         # So few stuck connections may be stray packets. They do not count against a server that has served
         # clients.
         is_stray = len(list(self._sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
         for path in paths:
-            own = replace(path.service, servers=(path.server,))
-            has_served = any(self._sessions_of(own, self._completed.values()))
-            has_new = any(self._sessions_of(own, self._new.values()))
-            stuck = [session for session, _ in self._sessions_of(own, self._stuck)]
+            one_server = replace(path.service, servers=(path.server,))
+            has_served = any(self._sessions_of(one_server, self._completed.values()))
+            has_new = any(self._sessions_of(one_server, self._new.values()))
+            stuck = [session for session, _ in self._sessions_of(one_server, self._stuck)]
             if is_stray and has_served:
                 stuck = []
             is_answering = has_answers and path.server not in silent
@@ -645,24 +665,24 @@ class Doctor:
                 yield finding
             if path.method is Forwarding.TUN and not path.route.is_local:
                 counters = self._counters.get(path.service.table_key)
-                states = [session.state for session, _ in self._sessions_of(own, sample)]
+                states = [session.state for session, _ in self._sessions_of(one_server, sample)]
                 is_stalled = 2 * states.count("ESTABLISHED") > len(states)
                 yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
 
 
-def _note_service(report: Report, seen: Sequence[Sighting], *, has_handshakes: bool) -> None:
+def _set_client_flags(report: Report, seen: Sequence[TraceResult], *, has_handshakes: bool) -> None:
     """Set `is_seen` and `is_waiting` of a report: whether a client was served, or only waits for an answer.
 
     `has_handshakes` says that the samples show new completed handshakes. These count as served clients only
     if no watched client waits for an answer.
     """
-    complete = [sighting for sighting in seen if sighting.is_complete]
-    has_answer = any(sighting.has_answer and not sighting.is_waiting for sighting in complete)
-    waiting = [sighting for sighting in seen if sighting.is_waiting]
-    if any(sighting.is_one_way for sighting in complete):
+    complete = [result for result in seen if result.is_complete]
+    has_answer = any(result.has_answer and not result.is_waiting for result in complete)
+    waiting = [result for result in seen if result.is_waiting]
+    if any(result.is_one_way for result in complete):
         # The service has clients that send data and expect no answer. Until its server has closed, such a
         # client looks like one that waits. So ignore the connections that began too late to be seen ending.
-        waiting = [sighting for sighting in waiting if not sighting.is_latecomer]
+        waiting = [result for result in waiting if not result.began_too_late]
     report.is_waiting = not has_answer and bool(waiting)
     report.is_seen = (has_handshakes or bool(complete)) and not report.is_waiting
 

@@ -45,28 +45,28 @@ class DpvsWatch:
         self._dataplane = dataplane
         self._writer = writer
         self._process = DpvsProcess(dataplane.agent)
-        self._was_silent = False
+        self._was_agent_silent = False
         self._network_warning = Condition()
 
-    async def look(self) -> list[Problem]:
+    async def poll(self) -> list[Problem]:
         """Update `outage`, and return the problems."""
         try:
             is_dead = await self._dataplane.is_dead()
         except KeepaliveError as error:
-            self._was_silent = True
-            return await self._look_without_agent(str(error))
+            self._was_agent_silent = True
+            return await self._poll_without_agent(str(error))
         if is_dead:
             self.outage = DEAD
             return [_outage_problem(DEAD, "its agent cannot reach it", "start DPVS")]
         if await self._process.confirm():
             self.outage = EMPTY
-        if self.outage or self._was_silent:
-            await self._fill()
+        if self.outage or self._was_agent_silent:
+            await self._restore_table()
         return (
             [_outage_problem(self.outage, self._writer.error, "see the agent's log")] if self.outage else []
         )
 
-    async def _look_without_agent(self, error: str) -> list[Problem]:
+    async def _poll_without_agent(self, error: str) -> list[Problem]:
         life = await self._process.life()
         if life is Life.ENDED:
             self.outage = DEAD
@@ -80,7 +80,7 @@ class DpvsWatch:
             problems.append(_outage_problem(self.outage, "its agent is silent", "start DPVS and dpvs-agent"))
         return problems
 
-    async def _fill(self) -> None:
+    async def _restore_table(self) -> None:
         """Write what DPVS lacks. It gets its addresses and routes before the first service."""
         sent = self._writer.mirror.sent
         self._writer.force_repair()
@@ -92,7 +92,7 @@ class DpvsWatch:
         if has_restarted and not self._dataplane.agent.addresses:
             self._network_warning.report(UNKNOWN_NETWORK, lasts=WARNING_TIME)
         self.outage = ""
-        self._was_silent = False
+        self._was_agent_silent = False
 
 
 def _outage_problem(what: str, evidence: str, remedy: str) -> Problem:

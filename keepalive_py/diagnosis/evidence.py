@@ -1,7 +1,7 @@
 """Decides which of the doctor's findings are critical, from what clients were seen to do. Pure.
 
-An inferred finding comes from the configuration, the kernel's settings or a probe. A sighting is one traced
-connection of a real client. The rules:
+An inferred finding comes from the configuration, the kernel's settings or a probe. A `TraceResult` describes
+one connection of a real client. The rules:
 
 - A finding is critical only if clients fail: a watched connection has failed, connections are stuck, or the
   node certainly forwards none.
@@ -25,16 +25,16 @@ from typing import Final
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.report import Finding, Outcome, Step, failed
 from keepalive_py.diagnosis.services import Server, Service
-from keepalive_py.diagnosis.trace_checks import Sighting
+from keepalive_py.diagnosis.trace_checks import TraceResult
 from keepalive_py.net import Address
 from keepalive_py.problem import Severity
 
-CERTAIN: Final = (Step.FIREWALL, Step.TABLE, Step.FORWARDING)  # their findings are read, not probed
-PROBED: Final = (Step.ROUTE, Step.SERVER, Step.RETURN_PATH)
-PATH: Final = (*CERTAIN, *PROBED)  # the steps that a completed handshake proves
+CERTAIN_STEPS: Final = (Step.FIREWALL, Step.TABLE, Step.FORWARDING)  # their findings are read, not probed
+PROBED_STEPS: Final = (Step.ROUTE, Step.SERVER, Step.RETURN_PATH)
+PATH_STEPS: Final = (*CERTAIN_STEPS, *PROBED_STEPS)  # the steps that a completed handshake proves
 # Kinds of problems that are only warnings by themselves. They become critical if clients fail, and the traces
 # of those clients show no other cause.
-CAUSES: Final = frozenset((
+POSSIBLE_CAUSES: Final = frozenset((
     "address_missing", "address_hidden", "loopback_server", "not_on_link", "protocol_missing",
     "port_not_mapped", "no_local_addresses", "local_address_unbound", "not_tracked", "diverted",
 ))  # fmt: skip
@@ -44,10 +44,10 @@ CAUSES: Final = frozenset((
 class Evidence:
     """What the clients of one service were seen to do."""
 
-    sightings: Sequence[Sighting] = ()
+    traced: Sequence[TraceResult] = ()
     served: Collection[Address] = ()  # the clients that have recently completed a connection
     stuck: Sequence[tuple[Address, Server]] = ()  # client and server of each half-open connection
-    is_named: bool = False  # the operator has named the client
+    is_client_named: bool = False  # the operator has named the client
     may_be_unused: bool = False  # the service may have no clients on other hosts
     new: Collection[tuple[Address, Server]] = ()  # client and server of the handshakes completed in this run
 
@@ -58,47 +58,47 @@ class Evidence:
         a connection. Any other client counts only if nobody gets through, and a forged source would not
         explain the failure (`may_be_forged`).
         """
-        known = {*self.served, *(sighting.client for sighting in self.sightings if sighting.is_complete)}
-        return self.is_named or client in known or not (known or may_be_forged)
+        known = {*self.served, *(result.client for result in self.traced if result.is_complete)}
+        return self.is_client_named or client in known or not (known or may_be_forged)
 
-    def fails(self, sighting: Sighting) -> bool:
+    def fails(self, result: TraceResult) -> bool:
         """Return whether a failure concerns the service, and not a client that is shut out on purpose."""
-        if not sighting.kind:
+        if not result.kind:
             return False
         # The pairs of client and server that have got past the point at which this connection has failed.
-        working = {(other.client, other.server) for other in self.sightings if _is_working(other, sighting)}
-        if not sighting.has_handshake:
+        working = {(other.client, other.server) for other in self.traced if _got_further(other, result)}
+        if not result.has_handshake:
             working.update(self.new)
         clients = {client for client, _ in working}
         # An abandoned connection is one whose client was redispatched to another server.
-        if sighting.is_abandoned and not self._has_failed_repeatedly(sighting, working):
+        if result.was_redispatched and not self._has_failed_repeatedly(result, working):
             return False  # the network may have lost this one SYN
-        if sighting.may_be_forged:
+        if result.may_be_forged:
             # Behind a carrier's NAT, a scanner shares its address with clients that are served.
-            return sighting.client not in clients and self.is_real(sighting.client, may_be_forged=True)
+            return result.client not in clients and self.is_real(result.client, may_be_forged=True)
         # The trace shows no cause, and no handshake has proven the client's address.
-        if not (sighting.is_located or sighting.has_handshake):
-            return self.is_real(sighting.client)
+        if not (result.is_cause_known or result.has_handshake):
+            return self.is_real(result.client)
         # The failure counts if nobody gets through, if nobody gets through to this server, or if the same
         # client gets through at other times and so is not shut out on purpose.
         servers = {server for _, server in working}
-        is_server_lost = sighting.server is not None and sighting.server not in servers
-        return not working or is_server_lost or sighting.client in clients
+        is_server_lost = result.server is not None and result.server not in servers
+        return not working or is_server_lost or result.client in clients
 
     def _has_failed_repeatedly(
-        self, sighting: Sighting, working: Collection[tuple[Address, Server | None]]
+        self, result: TraceResult, working: Collection[tuple[Address, Server | None]]
     ) -> bool:
-        failures = sum(other.server == sighting.server and bool(other.kind) for other in self.sightings)
-        return failures > 1 and all(server != sighting.server for _, server in working)
+        failures = sum(other.server == result.server and bool(other.kind) for other in self.traced)
+        return failures > 1 and all(server != result.server for _, server in working)
 
 
-def _is_working(other: Sighting, failing: Sighting) -> bool:
+def _got_further(other: TraceResult, failing: TraceResult) -> bool:
     """Return whether a connection has got beyond the point at which another one fails."""
     return other.is_complete and (other.has_answer or not failing.has_handshake)
 
 
 def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> list[Finding]:
-    """Return the inferred findings that are not refuted, and those of the sightings, with their severity.
+    """Return the inferred findings that are not refuted, and those of the traces, with their severity.
 
     The sets in this function hold locations as problems spell them: a server, or the service as a whole.
     """
@@ -106,18 +106,18 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
     def name(server: Server | None) -> str:
         return str(service.key) if server is None else service.name_of(server)
 
-    sightings = evidence.sightings
-    failures = [sighting for sighting in sightings if evidence.fails(sighting)]
-    complete = [sighting for sighting in sightings if sighting.is_complete]
+    traced = evidence.traced
+    failures = [result for result in traced if evidence.fails(result)]
+    complete = [result for result in traced if result.is_complete]
 
     # Where clients fail, where they get through, and whose answers were seen to leave this node.
-    failing = {name(sighting.server) for sighting in failures}
-    working = {name(sighting.server) for sighting in complete}
+    failing = {name(result.server) for result in failures}
+    working = {name(result.server) for result in complete}
     if complete:
         working.add(name(None))
     working -= failing
-    answering = {name(sighting.server) for sighting in sightings if sighting.kind == "answers_lost"}
-    answering -= {name(sighting.server) for sighting in sightings if sighting.kind == "no_answer"}
+    answering = {name(result.server) for result in traced if result.kind == "answers_lost"}
+    answering -= {name(result.server) for result in traced if result.kind == "no_answer"}
 
     # A stuck handshake makes its server fail, unless the server works or the SYN may be forged.
     maybe_forged = set(answering)
@@ -125,7 +125,7 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
         finding.problem.where for finding in inferred if finding.problem and finding.may_be_forged
     )
     completing = {name(server) for _, server in evidence.new}
-    connecting = {client for client, _ in evidence.new} | {sighting.client for sighting in complete}
+    connecting = {client for client, _ in evidence.new} | {result.client for result in complete}
     for client, server in evidence.stuck:
         where = name(server)
         if where in working:
@@ -137,45 +137,45 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
 
     kept = [finding for finding in inferred if not _is_refuted(finding, working, answering)]
     # A critical fault of the firewall, the table or the forwarding needs no watched client as proof.
-    is_shut = any(_is_critical(finding) and finding.step in CERTAIN for finding in kept)
+    is_shut = any(_is_critical(finding) and finding.step in CERTAIN_STEPS for finding in kept)
     if is_shut and not complete and not evidence.may_be_unused:
         failing.add(name(None))
     servers = set(map(name, service.servers))
-    is_located = any(sighting.is_located for sighting in failures)  # a trace shows the cause
+    is_cause_known = any(result.is_cause_known for result in failures)  # a trace shows the cause
 
     def weighed(finding: Finding) -> Finding:
         """Make an inferred finding critical if it is the best explanation of failing clients."""
         problem = finding.problem
         if problem is None or finding.is_seen or finding.outcome is Outcome.NOTE:
             return finding
-        is_suspect = _is_critical(finding) or problem.kind in CAUSES
+        is_suspect = _is_critical(finding) or problem.kind in POSSIBLE_CAUSES
         # A finding about one server explains only that server's failures, unless the whole service fails. A
         # finding about anything else can explain any failure.
         is_general = name(None) in failing or problem.where not in servers
         fits_failures = problem.where in failing or (bool(failing) and is_general)
-        return _with_severity(finding, is_critical=is_suspect and not is_located and fits_failures)
+        return _with_severity(finding, is_critical=is_suspect and not is_cause_known and fits_failures)
 
     # A trace has shown the cause. Drop the inferred findings of the same kind, and the guesses about the
     # return path.
-    if is_located:
-        seen_kinds = {sighting.kind for sighting in failures}
+    if is_cause_known:
+        seen_kinds = {result.kind for result in failures}
         kept = [
             finding
             for finding in kept
             if not finding.problem
             or (finding.step is not Step.RETURN_PATH and finding.problem.kind not in seen_kinds)
         ]
-    findings = list(_cause_first([weighed(finding) for finding in kept]))
+    findings = list(_demote_consequences([weighed(finding) for finding in kept]))
 
-    # Add the findings of the sightings. A step that they cover is no longer untested.
+    # Add the findings of the traces. A step that they cover is no longer untested.
     is_explained = any(map(_is_critical, findings))
     seen_steps: set[Step] = set()
-    for sighting in sightings:
-        findings += sighting.findings
-        seen_steps.update(finding.step for finding in sighting.findings)
-        if sighting.failure is not None:
-            is_critical = sighting in failures and (sighting.is_located or not is_explained)
-            findings.append(_with_severity(sighting.failure, is_critical=is_critical))
+    for result in traced:
+        findings += result.findings
+        seen_steps.update(finding.step for finding in result.findings)
+        if result.failure is not None:
+            is_critical = result in failures and (result.is_cause_known or not is_explained)
+            findings.append(_with_severity(result.failure, is_critical=is_critical))
     return [
         finding
         for finding in findings
@@ -196,13 +196,13 @@ def _is_refuted(finding: Finding, working: Collection[str], answering: Collectio
         return True
     if problem.where not in working:
         return False
-    return finding.step in PATH or problem.kind in ("address_missing", "address_hidden")
+    return finding.step in PATH_STEPS or problem.kind in ("address_missing", "address_hidden")
 
 
-def _cause_first(findings: Sequence[Finding]) -> Iterator[Finding]:
+def _demote_consequences(findings: Sequence[Finding]) -> Iterator[Finding]:
     """Lower `no_server` to a warning if servers fail: that the checks have emptied the table is only a
     consequence."""
-    has_cause = any(_is_critical(finding) and finding.step in PROBED for finding in findings)
+    has_cause = any(_is_critical(finding) and finding.step in PROBED_STEPS for finding in findings)
     for finding in findings:
         is_effect = has_cause and finding.problem is not None and finding.problem.kind == "no_server"
         yield _with_severity(finding, is_critical=False) if is_effect else finding

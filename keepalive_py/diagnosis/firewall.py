@@ -1,6 +1,6 @@
 """Simulates what the rules of nf_tables do with a packet of which only a part is known. Pure.
 
-`_Walk` interprets the expressions of each rule as the kernel does, with registers whose bytes may be unknown
+`_Interpreter` runs the expressions of each rule as the kernel does, with registers whose bytes may be unknown
 (None). A rule whose match depends on something unknown, such as the client's address or a rate, is followed
 both ways. A packet counts as dropped only if every way drops it, and as admitted only if none does.
 
@@ -63,7 +63,7 @@ DIVERTING: Final = frozenset(
     ("nat", "masq", "redir", "queue", "synproxy", "tproxy", "fwd", "objref", "target")
 )
 REGISTER_BYTES: Final = 64
-UNKNOWN: Final = Verdict(ACCEPT, "?")  # the packet may pass, and it may not
+UNKNOWN_VERDICT: Final = Verdict(ACCEPT, "?")  # the packet may pass, and it may not
 RTN_LOCAL: Final = 2
 TO_LOCAL: Final = 1 << RTN_LOCAL  # the `Packet.target_type` of a packet for this host
 TYPE_OF_TARGET: Final = (3, 2)  # NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_DADDR
@@ -71,16 +71,17 @@ OBJECT_COUNTER: Final = 1  # NFT_OBJECT_COUNTER
 
 
 class _SourceByte(int):
-    """A byte of the source address in a register. It remembers its index in the address (`place`) and the
-    bits that masks have left, so that `Inquiry.note_test` can tell which other addresses a rule treats alike.
+    """A byte of the source address in a register. It remembers its index in the address (`position`) and the
+    bits that masks have left, so that `Simulation.record_comparison` can tell which other addresses a rule
+    treats alike.
     """
 
-    place: int
+    position: int
     bits: int
 
-    def __new__(cls, value: int, place: int, bits: int = 0xFF) -> _SourceByte:
+    def __new__(cls, value: int, position: int, bits: int = 0xFF) -> _SourceByte:
         byte = super().__new__(cls, value & bits)
-        byte.place = place
+        byte.position = position
         byte.bits = bits
         return byte
 
@@ -169,10 +170,10 @@ class Drop(NamedTuple):
 
 def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
     """Return what certainly drops a packet at a hook, of the chains with a priority below `before`."""
-    return Inquiry(ruleset).drop(hook, packet, before)
+    return Simulation(ruleset).drop(hook, packet, before)
 
 
-class Inquiry:
+class Simulation:
     """A series of questions about packets from one source address.
 
     It records for which other packets the answers would be the same, so that a caller need not try every
@@ -189,58 +190,62 @@ class Inquiry:
         """See `dropping`."""
         for base in chains_at(self.ruleset, hook, packet):
             if base.priority < before and not base.is_nat:
-                ways = _Walk(self, base.table, packet).chain(base.name)
-                if not ways.may_accept and (base.policy == DROP or not ways.may_return):
-                    return Drop(base, rule_name(base.table, base.name, 0) if ways.may_return else ways.rule)
+                outcomes = _Interpreter(self, base.table, packet).chain(base.name)
+                if not outcomes.may_accept and (base.policy == DROP or not outcomes.may_return):
+                    return Drop(
+                        base, rule_name(base.table, base.name, 0) if outcomes.may_return else outcomes.rule
+                    )
         return None
 
     def possible_drop(self, hook: Hook, packet: Packet) -> str:
         """Return the name of a rule or policy that may drop a packet; "" if it is certainly admitted."""
         for base in chains_at(self.ruleset, hook, packet):
-            ways = _Walk(self, base.table, packet, is_thorough=True).chain(base.name)
-            if ways.rule or (ways.may_return and base.policy == DROP):
-                return ways.rule or rule_name(base.table, base.name, 0)
+            outcomes = _Interpreter(self, base.table, packet, explores_all=True).chain(base.name)
+            if outcomes.rule or (outcomes.may_return and base.policy == DROP):
+                return outcomes.rule or rule_name(base.table, base.name, 0)
         return ""
 
-    def note_test(self, source: Address, held: Bytes, values: Sequence[bytes]) -> None:
+    def record_comparison(self, source: Address, register: Bytes, values: Sequence[bytes]) -> None:
         """Lower `next_source` to the next address for which a test may have another result.
 
-        The test compares the register's bytes `held` with the sorted `values`. Take a test for 10.1.0.0/16:
+        The test compares the bytes in `register` with the sorted `values`. Take a test for 10.1.0.0/16:
 
         - From source 1.0.0.0, the result is the same until 10.1.0.0.
         - From source 10.1.0.0, it is the same until 10.2.0.0.
         - From source 10.2.0.0, it never changes again, so `next_source` is left alone.
         """
-        source_bytes = [(at, byte) for at, byte in enumerate(held) if isinstance(byte, _SourceByte)]
+        source_bytes = [
+            (offset, byte) for offset, byte in enumerate(register) if isinstance(byte, _SourceByte)
+        ]
         if not source_bytes:
             return
         start, _ = source_bytes[0]
         size = len(source.packed)
-        present = int(source)
-        tested_bits = sum(byte.bits << 8 * (size - 1 - byte.place) for _, byte in source_bytes)
+        current = int(source)
+        tested_bits = sum(byte.bits << 8 * (size - 1 - byte.position) for _, byte in source_bytes)
         # The value of the lowest tested bit. Aligned blocks of this many addresses look the same to the test,
         # so the result cannot change before the next block.
-        step = tested_bits & -tested_bits
-        following: float = present - present % step + step
-        is_prefix_mask = tested_bits + step == 1 << 8 * size
-        is_in_order = all(byte.place == at - start for at, byte in source_bytes)
+        block_size = tested_bits & -tested_bits
+        boundary: float = current - current % block_size + block_size
+        is_prefix_mask = tested_bits + block_size == 1 << 8 * size
+        is_in_order = all(byte.position == offset - start for offset, byte in source_bytes)
         if is_prefix_mask and is_in_order:
             # The test is of a prefix, so its result stays the same up to the next of the values.
-            key = bytes(byte or 0 for byte in held[: start + len(source_bytes)])
+            key = bytes(byte or 0 for byte in register[: start + len(source_bytes)])
             index = bisect_left(values, key)
             if index == len(values) or not values[index].startswith(key[:start]):
                 return
             next_value = values[index][start : len(key)].ljust(size, b"\0")
-            following = max(following, int.from_bytes(next_value))
-        self.next_source = min(self.next_source, following)
+            boundary = max(boundary, int.from_bytes(next_value))
+        self.next_source = min(self.next_source, boundary)
 
 
 def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[tuple[Change, str]]:
     """Yield the rules at a hook that may change a packet, each with its name."""
     for base in chains_at(ruleset, hook, packet):
-        walk = _Walk(Inquiry(ruleset), base.table, packet)
-        walk.chain(base.name)
-        for chain, rule in walk.matching:
+        interpreter = _Interpreter(Simulation(ruleset), base.table, packet)
+        interpreter.chain(base.name)
+        for chain, rule in interpreter.matching:
             if change := nft_rules.change_of(rule):
                 yield change, rule_name(base.table, chain, rule.handle)
 
@@ -250,7 +255,7 @@ def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChai
     return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)
 
 
-class _Ways(NamedTuple):
+class _Outcomes(NamedTuple):
     """The possible outcomes of a chain for a packet. If both flags are false, it is certainly dropped.
 
     `may_return` means that it may reach a `return` or the end of the chain. `rule` names the last rule that
@@ -262,60 +267,64 @@ class _Ways(NamedTuple):
     rule: str = ""
 
 
-class _Walk:
+class _Interpreter:
     """Simulates the passage of one packet through the chains of one table.
 
     By default it stops as soon as the packet may be accepted, which rules out a certain drop. With
-    `is_thorough` it goes on, to find the rules that may drop the packet.
+    `explores_all` it goes on, to find the rules that may drop the packet.
     """
 
-    def __init__(self, inquiry: Inquiry, table: Table, packet: Packet, *, is_thorough: bool = False) -> None:
-        self._inquiry = inquiry
-        self._ruleset = inquiry.ruleset
+    def __init__(
+        self, simulation: Simulation, table: Table, packet: Packet, *, explores_all: bool = False
+    ) -> None:
+        self._simulation = simulation
+        self._ruleset = simulation.ruleset
         self._table = table
         self._packet = packet
-        self._is_thorough = is_thorough
+        self._explores_all = explores_all
         self._headers = {base: packet.header(base) for base in (NETWORK_HEADER, TRANSPORT_HEADER)}
-        self._known: dict[str, _Ways] = {}
+        self._chain_outcomes: dict[str, _Outcomes] = {}
         self._registers: Bytes = []
         self.matching: list[tuple[str, Rule]] = []  # the rules that may match, each with its chain
 
-    def chain(self, name: str) -> _Ways:
-        if name not in self._known:
+    def chain(self, name: str) -> _Outcomes:
+        if name not in self._chain_outcomes:
             # A placeholder that ends the recursion if chains jump in a circle. They can seem to, if the rules
             # have changed while they were read.
-            self._known[name] = _Ways(may_accept=True)
-            self._known[name] = self._follow(name)
-        return self._known[name]
+            self._chain_outcomes[name] = _Outcomes(may_accept=True)
+            self._chain_outcomes[name] = self._run_chain(name)
+        return self._chain_outcomes[name]
 
-    def _follow(self, name: str) -> _Ways:
+    def _run_chain(self, name: str) -> _Outcomes:
         may_accept = False
         may_return = False
-        dropper = ""
+        dropping_rule = ""
         for rule in self._ruleset.rules(self._table, name):
-            verdict, is_certain = self._run(rule)
+            verdict, is_certain = self._run_rule(rule)
             if verdict.code != BREAK:
                 self.matching.append((name, rule))
             if verdict.code in (CONTINUE, BREAK):
                 continue
             if verdict.code in (JUMP, GOTO):
-                ways = self.chain(verdict.chain)
-            elif verdict.code == DROP or verdict is UNKNOWN:
-                ways = _Ways(may_accept=verdict is UNKNOWN, rule=rule_name(self._table, name, rule.handle))
+                outcomes = self.chain(verdict.chain)
+            elif verdict.code == DROP or verdict is UNKNOWN_VERDICT:
+                outcomes = _Outcomes(
+                    may_accept=verdict is UNKNOWN_VERDICT, rule=rule_name(self._table, name, rule.handle)
+                )
             else:
-                ways = _Ways(may_accept=verdict.code != RETURN, may_return=verdict.code == RETURN)
-            if ways.may_accept and not self._is_thorough:
-                return ways
-            may_accept |= ways.may_accept
-            dropper = ways.rule or dropper
-            if verdict.code == JUMP and ways.may_return:
+                outcomes = _Outcomes(may_accept=verdict.code != RETURN, may_return=verdict.code == RETURN)
+            if outcomes.may_accept and not self._explores_all:
+                return outcomes
+            may_accept |= outcomes.may_accept
+            dropping_rule = outcomes.rule or dropping_rule
+            if verdict.code == JUMP and outcomes.may_return:
                 continue
-            may_return |= ways.may_return
+            may_return |= outcomes.may_return
             if is_certain:
-                return _Ways(may_accept, may_return, dropper)
-        return _Ways(may_accept, may_return=True, rule=dropper)
+                return _Outcomes(may_accept, may_return, dropping_rule)
+        return _Outcomes(may_accept, may_return=True, rule=dropping_rule)
 
-    def _run(self, rule: Rule) -> tuple[Verdict, bool]:
+    def _run_rule(self, rule: Rule) -> tuple[Verdict, bool]:
         """Return the verdict that a rule can give, and whether it certainly does.
 
         BREAK means that the rule does not match, and CONTINUE that it has no verdict.
@@ -343,7 +352,7 @@ class _Walk:
         if target in HARMLESS or (name == "objref" and nft.number_in(fields, "type") == OBJECT_COUNTER):
             return True
         if name in DIVERTING or (name == "payload" and "sreg" in fields):
-            return UNKNOWN
+            return UNKNOWN_VERDICT
         if name in ("payload", "meta", "ct", "fib", "bitwise"):
             self._load(name, fields)
             return True
@@ -361,12 +370,12 @@ class _Walk:
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":
-            return self._match(fields)
+            return self._iptables_match(fields)
         # An unknown expression may have written to any register.
         self._registers = [None] * REGISTER_BYTES
         return None
 
-    def _match(self, fields: Fields) -> bool | None:
+    def _iptables_match(self, fields: Fields) -> bool | None:
         """Evaluate a match of iptables."""
         tests = nft_rules.decode_match(fields)
         if tests is None:
@@ -394,7 +403,7 @@ class _Walk:
         elif name == "meta":
             key = nft.number_in(fields, "key")
             value = self._packet.meta(key)
-            self._inquiry.has_read_interface |= key in (META_IIF, META_IIFNAME)
+            self._simulation.has_read_interface |= key in (META_IIF, META_IIFNAME)
         elif name == "ct":
             bits = {CT_STATE: self._packet.state, CT_STATUS: self._packet.status}.get(
                 nft.number_in(fields, "key")
@@ -420,14 +429,14 @@ class _Walk:
 
     def _compare(self, fields: Fields, operation: int, operand: str) -> bool | None:
         value = nft.value_in(fields, operand)
-        held = self._read(fields, len(value))
-        self._note_test(held, [value])
-        known = bytes(byte for byte in held if byte is not None)
+        register = self._read(fields, len(value))
+        self._record_comparison(register, [value])
+        known = bytes(byte for byte in register if byte is not None)
         return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
 
-    def _note_test(self, held: Bytes, values: Sequence[bytes]) -> None:
-        if self._packet.source is not None and None not in held:
-            self._inquiry.note_test(self._packet.source, held, values)
+    def _record_comparison(self, register: Bytes, values: Sequence[bytes]) -> None:
+        if self._packet.source is not None and None not in register:
+            self._simulation.record_comparison(self._packet.source, register, values)
 
     def _look_up(self, fields: Fields) -> Verdict | bool | None:
         """Execute a lookup in a set or map. The result is as that of `_execute`."""
@@ -441,8 +450,8 @@ class _Walk:
         )
         if nft_set is None or len(key) < nft_set.key_length:
             self._registers = [None] * REGISTER_BYTES
-            return UNKNOWN if is_verdict_map else None
-        self._note_test(self._read(fields, nft_set.key_length), nft_set.keys)
+            return UNKNOWN_VERDICT if is_verdict_map else None
+        self._record_comparison(self._read(fields, nft_set.key_length), nft_set.keys)
         # In a set of intervals, the nearest bound at or below the key tells whether an interval is open.
         if nft_set.bounds:
             index = bisect(nft_set.bounds, (key, True))
@@ -461,7 +470,7 @@ def _masked(byte: int | None, mask: int, flip: int) -> int | None:
     if byte is None:
         return None
     if isinstance(byte, _SourceByte) and byte.bits & mask:
-        return None if flip else _SourceByte(byte, byte.place, byte.bits & mask)
+        return None if flip else _SourceByte(byte, byte.position, byte.bits & mask)
     return byte & mask ^ flip
 
 

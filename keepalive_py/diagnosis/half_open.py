@@ -45,7 +45,7 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
     return [session for session in sessions if session.protocol == Protocol.TCP and session.client_port]
 
 
-def traffic_stamp(dataplane: str) -> str:
+def traffic_fingerprint(dataplane: str) -> str:
     """Return a text that changes with each packet through IPVS, or "" if there is no such text.
 
     It is cheaper than a sample, so a caller can skip the sample while the text stays the same.
@@ -89,7 +89,7 @@ class HalfOpenTracker:
         self._was_half_open: dict[Connection, bool] = {}
         # The half-open connections that never count as stuck, because their server has completed another
         # connection at the same time or later.
-        self._excused: set[Connection] = set()
+        self._exempt: set[Connection] = set()
 
     @property
     def has_half_open(self) -> bool:
@@ -116,16 +116,16 @@ class HalfOpenTracker:
         if not is_baseline:
             working = {target for key, target in completed.items() if was_half_open.get(key, True)}
 
-        was_excused = self._excused
+        was_exempt = self._exempt
         was_overtaken = {connection_of(session) for session in self.overtaken}
-        self._excused = set()
+        self._exempt = set()
         self.stuck = []
         self.overtaken = []
         for key, session in half_open.items():
             is_old = was_half_open.get(key, False)
             is_server_working = target_of(session) in working
-            if is_server_working or key in was_excused:
-                self._excused.add(key)
+            if is_server_working or key in was_exempt:
+                self._exempt.add(key)
             elif is_old:
                 self.stuck.append(session)
             if key in was_overtaken or (is_old and is_server_working):

@@ -5,7 +5,7 @@ and of the FULLNAT kernel do not pass that hook, so such rules silently stop wor
 problem unless it can show that `input` would admit every client that is served.
 
 It does not have to try every address. They are tried in ascending order, and each attempt yields the next
-address that one of the rules would treat differently (`firewall.Inquiry`).
+address that one of the rules would treat differently (`firewall.Simulation`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
-from keepalive_py.diagnosis.firewall import NEW, TO_LOCAL, Hook, Inquiry, Packet, chains_at
+from keepalive_py.diagnosis.firewall import NEW, TO_LOCAL, Hook, Packet, Simulation, chains_at
 from keepalive_py.diagnosis.node_checks import PATCHED_PRIORITY, NodeChecks, dropped_from_outside
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import FeatureMissing
@@ -28,12 +28,12 @@ from keepalive_py.problem import Problem, Severity
 
 MAX_ATTEMPTS: Final = 1000  # for one service
 # The kernel forwards no packet from these.
-NO_CLIENTS: Final = {
+MARTIAN_SOURCES: Final = {
     Family.INET: ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "255.255.255.255/32"),
     Family.INET6: ("::/127", "fe80::/10", "ff00::/8"),
 }
 # A part of the remedy in `bypassed`. It is left out for the FULLNAT kernel.
-LISTS: Final = "the clients in an allow_address_group or deny_address_group of it, or "
+ACCESS_LIST_ADVICE: Final = "the clients in an allow_address_group or deny_address_group of it, or "
 
 
 class Denial(NamedTuple):
@@ -46,15 +46,15 @@ class Denial(NamedTuple):
 class InputFilters:
     """The search for such clients. The methods block, and raise KeepaliveError and OSError."""
 
-    def __init__(self, checks: NodeChecks, lists: Policies) -> None:
+    def __init__(self, checks: NodeChecks, access_policies: Policies) -> None:
         self._checks = checks
-        self._lists = lists
-        self._legacy = cache(input_filters)
+        self._access_policies = access_policies
+        self._legacy_tables = cache(input_filters)
         self._admitted: dict[tuple[Policy, Family], list[Span]] = {}
 
     def bypassed(self, service: Service) -> Iterator[Problem]:
         """Yield at most one problem: that the service has clients which `input` denies, or may deny."""
-        if service.vs.bypass_input_filter or self._lists.config.global_defs.bypass_input_filter:
+        if service.vs.bypass_input_filter or self._access_policies.config.global_defs.bypass_input_filter:
             return
         denial = None  # the first certain denial, or else the first possible one
         for candidate in self._denials(service):
@@ -65,7 +65,7 @@ class InputFilters:
         if denial is None:
             return
         what = f"clients that the firewall {'denies' if denial.is_certain else 'may deny'} are served"
-        evidence = f"{denial.evidence}, but {self._checks.forwarder} does not pass `input`"
+        evidence = f"{denial.evidence}, but {self._checks.dataplane_label} does not pass `input`"
         # If the firewall closes this port to everybody on all addresses, the rule may never have been meant
         # for the service. That is only a warning.
         is_critical = denial.is_certain and not dropped_from_outside(
@@ -75,7 +75,7 @@ class InputFilters:
             replace(_at_input(self._request(service)), target=None),
         )
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
-        lists = "" if self._checks.is_patched else LISTS
+        lists = "" if self._checks.has_fullnat_patches else ACCESS_LIST_ADVICE
         remedy = (
             f"admit the service in `input`; put {lists}the rule in {self._checks.early_chain};"
             " or set `bypass_input_filter`"
@@ -90,7 +90,8 @@ class InputFilters:
         family = service.key.family
         attempts = 0
         yield from (
-            Denial(f"iptables-legacy filters INPUT in the table {name}") for name in self._legacy(family)
+            Denial(f"iptables-legacy filters INPUT in the table {name}")
+            for name in self._legacy_tables(family)
         )
         try:
             request = self._request(service)
@@ -98,39 +99,43 @@ class InputFilters:
             return
         if not any(chains_at(self._checks.ruleset, Hook.INPUT, request)):
             return
-        spans = self._clients(service)
+        spans = self._admitted_ranges(service)
         links = [link for link in self._checks.host.links.values() if link.is_up and not link.is_loopback]
         address_class = IPv4Address if family is Family.INET else IPv6Address
         # The lowest address that no attempt has covered, as a number. It becomes infinite when all are
         # covered.
-        number = 0.0
+        next_client = 0.0
         while True:
-            index = bisect(spans, number, key=lambda span: span[1])  # the first span that ends after it
+            index = bisect(spans, next_client, key=lambda span: span[1])  # the first span that ends after it
             if index == len(spans):
                 return
             span_start, _ = spans[index]
-            client = address_class(max(int(number), span_start))
-            inquiry = Inquiry(self._checks.ruleset)
+            client = address_class(max(int(next_client), span_start))
+            simulation = Simulation(self._checks.ruleset)
             for link in links:
                 attempts += 1
                 if attempts > MAX_ATTEMPTS:
                     yield Denial("the firewall tells too many clients apart to try them all")
                     return
                 packet = replace(request, source=client, incoming=(link.ifindex, link.name))
-                yield from _try(inquiry, service, packet, f"{client} on {link.name}", self._checks.is_patched)
+                yield from _denials_of_packet(
+                    simulation, service, packet, f"{client} on {link.name}", self._checks.has_fullnat_patches
+                )
                 # No rule has looked at the interface, so the other interfaces would give the same result.
-                if not inquiry.has_read_interface:
+                if not simulation.has_read_interface:
                     break
-            number = inquiry.next_source
+            next_client = simulation.next_source
 
-    def _clients(self, service: Service) -> list[Span]:
+    def _admitted_ranges(self, service: Service) -> list[Span]:
         """Return the ranges of addresses that the service's access lists admit."""
-        policy = self._lists.of(service.vs)
+        policy = self._access_policies.of(service.vs)
         family = service.key.family
         if (policy, family) not in self._admitted:
-            networks = map(ip_network, NO_CLIENTS[family])
+            networks = map(ip_network, MARTIAN_SOURCES[family])
             impossible = [(int(network[0]), int(network[-1]) + 1) for network in networks]
-            self._admitted[policy, family] = without(self._lists.admitted(policy, family), impossible)
+            self._admitted[policy, family] = without(
+                self._access_policies.admitted(policy, family), impossible
+            )
         return self._admitted[policy, family]
 
 
@@ -139,23 +144,23 @@ def _at_input(packet: Packet) -> Packet:
     return replace(packet, status=0, target_type=TO_LOCAL)
 
 
-def _try(
-    inquiry: Inquiry, service: Service, packet: Packet, client: str, is_patched: bool
+def _denials_of_packet(
+    simulation: Simulation, service: Service, packet: Packet, client: str, has_fullnat_patches: bool
 ) -> Iterator[Denial]:
     """Yield a denial if `input` may drop the packet, unless a hook that it does pass drops it anyway."""
-    rule = inquiry.possible_drop(Hook.INPUT, _at_input(packet))
+    rule = simulation.possible_drop(Hook.INPUT, _at_input(packet))
     if not rule:
         return
     ends = (server.endpoint for server in service.servers)
     onward = (replace(packet, target=end.address, target_port=end.port or packet.target_port) for end in ends)
-    if is_patched:
-        if inquiry.drop(Hook.PREROUTING, packet, PATCHED_PRIORITY):
+    if has_fullnat_patches:
+        if simulation.drop(Hook.PREROUTING, packet, PATCHED_PRIORITY):
             return
-    elif inquiry.drop(Hook.PREROUTING, packet) or all(
-        inquiry.drop(Hook.FORWARD, forwarded) for forwarded in onward
+    elif simulation.drop(Hook.PREROUTING, packet) or all(
+        simulation.drop(Hook.FORWARD, forwarded) for forwarded in onward
     ):
         return
-    drop = inquiry.drop(Hook.INPUT, _at_input(packet))
+    drop = simulation.drop(Hook.INPUT, _at_input(packet))
     if drop:
         yield Denial(f"{drop.rule} denies {client}", is_certain=True)
     else:

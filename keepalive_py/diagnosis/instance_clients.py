@@ -16,7 +16,7 @@ from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp
 from keepalive_py.diagnosis.host import local_programs
 from keepalive_py.diagnosis.instance_election import Election, addresses_of
-from keepalive_py.diagnosis.overheard import Handshake, Overheard
+from keepalive_py.diagnosis.overheard import Handshake, PacketCapture
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.net import Address
@@ -25,7 +25,7 @@ from keepalive_py.problem import Problem, Severity
 __all__ = ["InstanceClients"]
 
 MAX_PORTS: Final = 8  # in a note
-BY_CLIENT: Final = ("sh", "mh", "dh")  # with these schedulers both nodes choose the same server
+HASHING_SCHEDULERS: Final = ("sh", "mh", "dh")  # with these schedulers both nodes choose the same server
 TRACK_REMEDY: Final = "start the application, and track it with a vrrp_script"
 GATEWAY_REMEDY: Final = "if it is a gateway, add `expected_problem vrrp_no_listener`"
 LOOP_REMEDY: Final = (
@@ -40,20 +40,20 @@ class InstanceClients:
 
     If a `client` is given, only its connections count.
 
-    The caller captures packets until `have_arrived`, calls `close_list`, captures a little longer for the
-    answers, and then asks for the `findings`.
+    The caller captures packets until `have_arrived`, calls `freeze_handshakes`, captures a little longer for
+    the answers, and then asks for the `findings`.
     """
 
-    def __init__(self, config: Config, host: Host, wire: Overheard, client: Address | None) -> None:
+    def __init__(self, config: Config, host: Host, capture: PacketCapture, client: Address | None) -> None:
         self.gaps: list[str] = []  # what could not be seen
         self._config = config
         self._host = host
-        self._wire = wire
+        self._capture = capture
         self._client = client
         self._programs = local_programs()
-        self._begun: list[Handshake] = []
+        self._handshakes: list[Handshake] = []
 
-    def awaited(self, instance: VrrpInstance) -> list[Address]:
+    def application_addresses(self, instance: VrrpInstance) -> list[Address]:
         """Return the instance's addresses on this node at which a local program should accept clients.
 
         There are none if the configuration has virtual servers. An address without a program is then usually
@@ -64,22 +64,22 @@ class InstanceClients:
         return [address for address in addresses_of(instance) if address in self._host.own_addresses]
 
     def have_arrived(self) -> bool:
-        return any(map(self._counts, self._wire.begun))
+        return any(map(self._is_of_watched_client, self._capture.syn_senders))
 
-    def close_list(self) -> None:
+    def freeze_handshakes(self) -> None:
         """Fix the list of handshakes to evaluate. Later ones are left out, as their answers may be missed."""
-        self._begun = list(filter(self._counts, self._wire.begun))
+        self._handshakes = list(filter(self._is_of_watched_client, self._capture.syn_senders))
 
-    def _counts(self, handshake: Handshake) -> bool:
+    def _is_of_watched_client(self, handshake: Handshake) -> bool:
         return self._client in (None, handshake.client.address)
 
     def findings(self, instance: VrrpInstance, election: Election) -> Iterator[Finding]:
-        yield from self._loops(instance, election)
-        addresses = self.awaited(instance)
+        yield from self._loop_findings(instance, election)
+        addresses = self.application_addresses(instance)
         if election.is_master and addresses:
-            yield from self._of_local_program(instance, election.where, addresses)
+            yield from self._application_findings(instance, election.where, addresses)
 
-    def _loops(self, instance: VrrpInstance, election: Election) -> Iterator[Finding]:
+    def _loop_findings(self, instance: VrrpInstance, election: Election) -> Iterator[Finding]:
         for vs in self._config.virtual_servers:
             if vs.endpoint is None or vs.endpoint.address not in addresses_of(instance):
                 continue
@@ -93,23 +93,23 @@ class InstanceClients:
                 )
                 yield failed(Step.SERVER, problem)
 
-    def _of_local_program(
+    def _application_findings(
         self, instance: VrrpInstance, where: str, addresses: list[Address]
     ) -> Iterator[Finding]:
-        begun = [handshake for handshake in self._begun if handshake.server.address in addresses]
-        accepted = [handshake for handshake in begun if handshake in self._wire.accepted]
-        listener = self._listener(instance, where, addresses, is_served=bool(accepted))
+        handshakes = [handshake for handshake in self._handshakes if handshake.server.address in addresses]
+        accepted = [handshake for handshake in handshakes if handshake in self._capture.accepted]
+        listener = self._listener_finding(instance, where, addresses, is_served=bool(accepted))
         yield listener
         if accepted:
             yield passed(Step.CLIENT, f"{accepted[0].client.address} was accepted at {accepted[0].server}")
-        elif not begun:
+        elif not handshakes:
             yield untested(Step.CLIENT, "none has begun a TCP connection: connect while the doctor waits")
             if self._client:
                 self.gaps.append(f"{self._client} was not seen to get through")
         elif listener.problem is None:
-            yield failed(Step.CLIENT, self._failure(where, begun), is_seen=True)
+            yield failed(Step.CLIENT, self._explain_failures(where, handshakes), is_seen=True)
 
-    def _listener(
+    def _listener_finding(
         self, instance: VrrpInstance, where: str, addresses: list[Address], *, is_served: bool
     ) -> Finding:
         programs = [program for program in self._programs if any(map(program.takes, addresses))]
@@ -123,7 +123,7 @@ class InstanceClients:
             "vrrp_no_listener", f"nothing listens on {addresses[0]}", where, "", remedy, Severity.CRITICAL
         )
         is_expected = problem.unless_expected(self._config.global_defs.expected_problems) != problem
-        is_refused = sum(handshake.server.address in addresses for handshake in self._wire.refused) > 1
+        is_refused = sum(handshake.server.address in addresses for handshake in self._capture.refused) > 1
         # Without a listener, the node may still be a gateway that forwards the packets. That is ruled out if
         # forwarding is off or several clients were refused. An expected problem is returned too, and the
         # report lowers it to a note.
@@ -132,13 +132,13 @@ class InstanceClients:
         self.gaps.append(f"nothing listens on {addresses[0]}; {GATEWAY_REMEDY}")
         return untested(Step.LISTENER, "there is none, but the node forwards")
 
-    def _failure(self, where: str, begun: list[Handshake]) -> Problem:
+    def _explain_failures(self, where: str, handshakes: list[Handshake]) -> Problem:
         """Explain the failed connections at the port that has the most.
 
         A single failure may be a scanner's, so it is only a warning unless the operator has named the client.
         """
-        server, count = Counter(handshake.server for handshake in begun).most_common(1)[0]
-        failures = [handshake for handshake in begun if handshake.server == server]
+        server, count = Counter(handshake.server for handshake in handshakes).most_common(1)[0]
+        failures = [handshake for handshake in handshakes if handshake.server == server]
         severity = Severity.CRITICAL if self._client or count > 1 else Severity.WARNING
         evidence = f"connections that failed: {count}, the first from {failures[0].client.address}"
         is_bound = any(
@@ -150,7 +150,7 @@ class InstanceClients:
             kind = "vrrp_no_accept"
             what = f"`{dropping_keyword}` drops the packets to {server}"
             remedy = f"remove `{dropping_keyword}`, and reload"
-        elif not is_bound and not self._wire.refused.isdisjoint(failures):
+        elif not is_bound and not self._capture.refused.isdisjoint(failures):
             kind = "vrrp_no_listener"
             what = f"nothing listens on {server}, so clients are refused"
             remedy = TRACK_REMEDY
@@ -168,14 +168,14 @@ class InstanceClients:
         ]
         if not any(map(self._host.is_local, servers)):
             return ""
-        choose_alike = vs.scheduler in BY_CLIENT
+        choose_alike = vs.scheduler in HASHING_SCHEDULERS
         # A backup gets no clients to watch, so the loop is inferred from its set-up.
         if not election.is_master:
-            masters = [advert.source for advert in election.heard if advert.source in servers]
+            masters = [advert.source for advert in election.peer_adverts if advert.source in servers]
             if masters and not choose_alike and self._host.is_local(vs.endpoint.address):
                 return f"this backup has the address, and the service with the master {masters[0]}"
             return ""
-        for handshake, server in self.returned():
+        for handshake, server in self.looped_handshakes():
             if choose_alike and self._host.is_local(handshake.client.address):
                 # This is the doctor's own probe. It went to that server whatever the hash says, so its return
                 # does not show that the two nodes choose differently.
@@ -184,17 +184,17 @@ class InstanceClients:
                 return f"the server {server} has sent a connection of {handshake.client.address} back"
         return ""
 
-    def returned(self) -> Iterator[tuple[Handshake, Address]]:
+    def looped_handshakes(self) -> Iterator[tuple[Handshake, Address]]:
         """Yield each handshake whose SYN this node has forwarded and got back, with the host that returned
         it.
 
         That host is known by its MAC address, so the handshake is yielded once for each IP address of the
         host.
         """
-        if not self._wire.passed_on:
+        if not self._capture.forwarded:
             return
         for (_, address), mac in self._host.neighbours().items():
-            for handshake in self._wire.passed_on:
-                for sender in self._wire.begun[handshake]:
+            for handshake in self._capture.forwarded:
+                for sender in self._capture.syn_senders[handshake]:
                     if sender.mac == mac and address != handshake.client.address:
                         yield handshake, address

@@ -14,7 +14,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.config.vrrp_consistency import is_strict, version_of
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.overheard import Overheard, SeenAdvert
+from keepalive_py.diagnosis.overheard import PacketCapture, SeenAdvert
 from keepalive_py.diagnosis.owners import moving_remedy
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.kernel.host_network import Host
@@ -24,10 +24,10 @@ from keepalive_py.wire.vrrp import GROUP_IPV4, GROUP_IPV6
 
 __all__ = ["Election", "addresses_of"]
 
-Row = Mapping[str, Any]  # the daemon's status of one instance
+Status = Mapping[str, Any]  # the daemon's status of one instance
 
 SAME_SETTINGS: Final = "give the instance the same {} on all nodes"
-STACKED: Final = ("macvlan", "ipvlan")  # the links of use_vmac and use_ipvlan
+VIRTUAL_LINK_KINDS: Final = ("macvlan", "ipvlan")  # the links of use_vmac and use_ipvlan
 
 
 def addresses_of(instance: VrrpInstance) -> list[Address]:
@@ -60,74 +60,81 @@ class Election:
     """Examines the election of one instance, from the adverts on the wire and the daemon's status."""
 
     def __init__(
-        self, config: Config, instance: VrrpInstance, host: Host, wire: Overheard,
-        claims: Mapping[Address, set[bytes]], before: Row, row: Row, is_whole: bool,
+        self, config: Config, instance: VrrpInstance, host: Host, capture: PacketCapture,
+        macs_by_address: Mapping[Address, set[bytes]], status_before: Status, status: Status,
+        listened_long_enough: bool,
     ) -> None:  # fmt: skip
         self._defs = config.global_defs
         self._instance = instance
         self._host = host
         # The hardware addresses of the other hosts that answer for an address.
-        self._claims = claims
+        self._macs_by_address = macs_by_address
         # The daemon's status of the instance before and after the listening; empty without a daemon.
-        self._before = before
-        self._row = row
+        self._status_before = status_before
+        self._status = status
         # Whether the listening was long enough for two adverts.
-        self._is_whole = is_whole
+        self._listened_long_enough = listened_long_enough
         self._addresses = addresses_of(instance)
         self.where = f"vrrp_instance {instance.name}"
-        self.is_steady = before.get("changed_at") == row.get("changed_at")
-        self.is_master = row["state"] == "MASTER" if row else any(map(self._is_on_link, self._addresses))
+        self.is_steady = status_before.get("changed_at") == status.get("changed_at")
+        self.is_master = (
+            status["state"] == "MASTER" if status else any(map(self._is_on_link, self._addresses))
+        )
 
-        adverts = [advert for advert in wire.adverts if not advert.addresses.isdisjoint(self._addresses)]
+        adverts = [advert for advert in capture.adverts if not advert.addresses.isdisjoint(self._addresses)]
         self._is_sending = any(advert.is_sent for advert in adverts)
         # The adverts of other nodes for the addresses of this instance.
-        self.heard = [
+        self.peer_adverts = [
             advert for advert in adverts if not advert.is_sent and advert.source not in host.own_addresses
         ]
         # A virtual address of each other host that has one, by its hardware address.
-        self._owners: dict[bytes, Address] = {}
+        self._vip_by_rival_mac: dict[bytes, Address] = {}
         for address in self._addresses:
-            for mac in sorted(claims.get(address, ())):
-                self._owners[mac] = address
+            for mac in sorted(macs_by_address.get(address, ())):
+                self._vip_by_rival_mac[mac] = address
         # One advert of another node may be its last before it gave way. Only repeated adverts show a master.
-        self._hears_repeatedly = any(wire.adverts[advert] > 1 for advert in self.heard)
-        has_rival = bool(self._owners or self._hears_repeatedly or row.get("other_master"))
+        self._hears_repeatedly = any(capture.adverts[advert] > 1 for advert in self.peer_adverts)
+        has_rival = bool(self._vip_by_rival_mac or self._hears_repeatedly or status.get("other_master"))
         self._is_split = self.is_master and self.is_steady and has_rival
 
-    def findings(self, diagnostics: Sequence[Diagnostic], known: Sequence[Problem]) -> Iterator[Finding]:
-        """Yield the findings of the instance. `known` are the daemon's problems with its adverts.
+    def findings(
+        self, diagnostics: Sequence[Diagnostic], daemon_problems: Sequence[Problem]
+    ) -> Iterator[Finding]:
+        """Yield the findings of the instance. `daemon_problems` are the daemon's problems with its adverts.
 
         The four sources of causes are tried in order, and the first that finds any is used. If two nodes are
         masters, those causes become critical, and are shown in place of the split itself.
         """
-        reported = [problem for problem in known if _explains_split(problem)]
-        for problem in known:
+        reported = [problem for problem in daemon_problems if _explains_split(problem)]
+        for problem in daemon_problems:
             if problem not in reported and problem.kind != "vrrp_second_master":
                 yield failed(Step.ADVERTS, problem)
         causes = (
-            [*self._of_lines(diagnostics), *self._of_interface()]
+            [*self._causes_in_config(diagnostics), *self._causes_in_interface()]
             or [failed(Step.ADVERTS, problem) for problem in reported]
-            or list(self._of_heard_adverts())
-            or list(self._of_peers())
+            or list(self._causes_in_peer_adverts())
+            or list(self._causes_in_arp_replies())
         )
         if not self._is_split:
             yield from causes
         elif causes:
             yield from map(_as_cause_of_split, causes)
         else:
-            yield self._second_master(known)
-        yield from (self._peers(), self._adverts(), self._address())
+            yield self._second_master(daemon_problems)
+        yield from (self._peers_finding(), self._adverts_finding(), self._address_finding())
 
     def rival_may_be_backup(self) -> bool:
         """Tell whether a backup that is set up like this node would give the signs of a second master.
         A host answers ARP for each address of a prefix on its loopback, but only a master advertises."""
-        if self.heard or not self._owners:
+        if self.peer_adverts or not self._vip_by_rival_mac:
             return False
         links = self._host.links
-        prefixes = [own.network for index, own in self._host.addresses if links[index].is_loopback]
-        return all(any(address in prefix for prefix in prefixes) for address in self._owners.values())
+        prefixes = [assigned.network for index, assigned in self._host.addresses if links[index].is_loopback]
+        return all(
+            any(address in prefix for prefix in prefixes) for address in self._vip_by_rival_mac.values()
+        )
 
-    def _problem(
+    def _failed(
         self, step: Step, kind: str, what: str, evidence: str, remedy: str, *, is_critical: bool = False
     ) -> Finding:
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
@@ -136,70 +143,80 @@ class Election:
     def _is_on_link(self, address: Address) -> bool:
         """Return whether this host has the address other than on its loopback, where a DR server has it."""
         links = self._host.links
-        return any(own.ip == address and not links[index].is_loopback for index, own in self._host.addresses)
+        return any(
+            assigned.ip == address and not links[index].is_loopback
+            for index, assigned in self._host.addresses
+        )
 
     # ------------------------------------------------------------ causes
 
-    def _of_lines(self, diagnostics: Sequence[Diagnostic]) -> Iterator[Finding]:
+    def _causes_in_config(self, diagnostics: Sequence[Diagnostic]) -> Iterator[Finding]:
         """Yield the parser's diagnostics about a `unicast_peer` that is a virtual address."""
         for diagnostic in diagnostics:
             is_of_instance = diagnostic.context == self._instance.where
             if diagnostic.code == "peer-is-virtual" and is_of_instance and diagnostic.subject:
                 line = f"{diagnostic.subject.file}:{diagnostic.subject.line}"
                 remedy = "write the other node's own address there"
-                yield self._problem(Step.PEERS, "vrrp_wrong_peer", diagnostic.summary, line, remedy)
+                yield self._failed(Step.PEERS, "vrrp_wrong_peer", diagnostic.summary, line, remedy)
 
-    def _of_interface(self) -> Iterator[Finding]:
+    def _causes_in_interface(self) -> Iterator[Finding]:
         """Find unicast peers that are on another interface than the instance uses.
 
         The search is skipped on a backup that hears its master, because that shows that the path works.
         """
-        own = self._instance.interface
-        if not own or self._row.get("master"):
+        interface = self._instance.interface
+        if not interface or self._status.get("master"):
             return
         for peer in self._instance.unicast_peers:
             route = self._host.route(peer.address)
-            is_beside = route and not (route.gateway or route.is_local or peer.address.is_link_local)
-            if route and is_beside and route.link.name != own and route.link.kind not in STACKED:
-                what = f"the peer {peer.address} is on {route.link.name}, but the adverts use {own}"
-                remedy = f"write `interface {route.link.name}`, and `dev {own}` behind the addresses"
-                remedy += f"; or use source and peers of {own}"
-                yield self._problem(Step.PEERS, "vrrp_wrong_interface", what, "", remedy)
+            is_on_link = route and not (route.gateway or route.is_local or peer.address.is_link_local)
+            if (
+                route
+                and is_on_link
+                and route.link.name != interface
+                and route.link.kind not in VIRTUAL_LINK_KINDS
+            ):
+                what = f"the peer {peer.address} is on {route.link.name}, but the adverts use {interface}"
+                remedy = f"write `interface {route.link.name}`, and `dev {interface}` behind the addresses"
+                remedy += f"; or use source and peers of {interface}"
+                yield self._failed(Step.PEERS, "vrrp_wrong_interface", what, "", remedy)
 
-    def _of_heard_adverts(self) -> Iterator[Finding]:
+    def _causes_in_peer_adverts(self) -> Iterator[Finding]:
         """Explain why the adverts of another master do not count, although they reach this node."""
         if not (self.is_master and self.is_steady and self._hears_repeatedly):
             return
-        own = self._instance.interface
-        advert = min(self.heard, key=lambda heard: heard.interface != own)
+        interface = self._instance.interface
+        advert = min(self.peer_adverts, key=lambda candidate: candidate.interface != interface)
         evidence = f"{advert.source} advertises to {advert.destination} on {advert.interface}"
         if advert.virtual_router_id != self._instance.virtual_router_id:
             what = f"the other node has virtual_router_id {advert.virtual_router_id}"
-            yield self._problem(
+            yield self._failed(
                 Step.ADVERTS,
                 "vrrp_settings_differ",
                 what,
                 evidence,
                 SAME_SETTINGS.format("virtual_router_id"),
             )
-        elif own and advert.interface != own:
-            what = f"the other node's adverts arrive on {advert.interface}, but the instance uses {own}"
+        elif interface and advert.interface != interface:
+            what = f"the other node's adverts arrive on {advert.interface}, but the instance uses {interface}"
             remedy = "let `interface` name the same network on all nodes"
-            yield self._problem(Step.ADVERTS, "vrrp_wrong_interface", what, evidence, remedy)
-        elif setting := self._other_setting(advert):
+            yield self._failed(Step.ADVERTS, "vrrp_wrong_interface", what, evidence, remedy)
+        elif setting := self._differing_setting(advert):
             what = f"the other node's adverts have another {setting}"
-            yield self._problem(
+            yield self._failed(
                 Step.ADVERTS, "vrrp_settings_differ", what, evidence, SAME_SETTINGS.format(setting)
             )
-        elif self._row and self._received(self._row) == self._received(self._before):
+        elif self._status and self._reception_state(self._status) == self._reception_state(
+            self._status_before
+        ):
             what = "the firewall of this node drops the adverts"
             evidence += ", and the daemon gets none"
             remedy = f"accept IP protocol {51 if advert.has_ah else 112} on {advert.interface}"
             remedy += "; if you do, look at rp_filter"
-            yield self._problem(Step.ADVERTS, "vrrp_adverts_filtered", what, evidence, remedy)
+            yield self._failed(Step.ADVERTS, "vrrp_adverts_filtered", what, evidence, remedy)
         elif self._lacks_peer(advert.source):
             what = f"{advert.source} is not a unicast_peer, so it gets no adverts"
-            yield self._problem(
+            yield self._failed(
                 Step.PEERS, "vrrp_wrong_peer", what, evidence, f"add {advert.source} to unicast_peer"
             )
 
@@ -207,11 +224,11 @@ class Election:
         peers = self._instance.unicast_peers
         return bool(peers) and all(peer.address != address for peer in peers)
 
-    def _received(self, row: Row) -> object:
+    def _reception_state(self, status: Status) -> object:
         """Return the parts of a status that change when the daemon accepts or refuses an advert."""
-        return row.get("statistics", {}).get("advert_rcvd"), row.get("refused_advert")
+        return status.get("statistics", {}).get("advert_rcvd"), status.get("refused_advert")
 
-    def _other_setting(self, advert: SeenAdvert) -> str:
+    def _differing_setting(self, advert: SeenAdvert) -> str:
         """Return the name of a setting in which the advert differs from this instance, or ""."""
         instance = self._instance
         defs = self._defs
@@ -234,79 +251,89 @@ class Election:
         peers = self._instance.unicast_peers
         return [peer.address for peer in peers if not self._host.is_local(peer.address)]
 
-    def _of_peers(self) -> Iterator[Finding]:
+    def _causes_in_arp_replies(self) -> Iterator[Finding]:
         """Find from the answers to ARP that the other master is no unicast peer, or that a peer is silent."""
         peers = self._other_peers()
-        macs = {mac for peer in peers for mac in self._claims.get(peer, ())}
-        is_known = all(peer in self._claims for peer in peers) and not self._instance.has_own_links
-        strangers = [mac for mac in self._owners if mac not in macs]
+        macs = {mac for peer in peers for mac in self._macs_by_address.get(peer, ())}
+        are_peer_macs_known = (
+            all(peer in self._macs_by_address for peer in peers) and not self._instance.has_own_links
+        )
+        non_peer_macs = [mac for mac in self._vip_by_rival_mac if mac not in macs]
         remedy = "write the own address of each other node in unicast_peer"
-        if self._is_split and self._instance.unicast_peers and is_known and strangers:
-            evidence = f"{strangers[0].hex(':')} has {self._owners[strangers[0]]}, and is none of the peers"
+        if self._is_split and self._instance.unicast_peers and are_peer_macs_known and non_peer_macs:
+            mac = non_peer_macs[0]
+            evidence = f"{mac.hex(':')} has {self._vip_by_rival_mac[mac]}, and is none of the peers"
             what = "the other master is not a unicast_peer, so it gets no adverts"
-            yield self._problem(Step.PEERS, "vrrp_wrong_peer", what, evidence, remedy)
-        elif self._row.get("state") != "FAULT" and not self._is_split:  # in FAULT its own link may be down
+            yield self._failed(Step.PEERS, "vrrp_wrong_peer", what, evidence, remedy)
+        elif self._status.get("state") != "FAULT" and not self._is_split:  # in FAULT its own link may be down
             for peer in peers:
-                if self._claims.get(peer) == set():
+                if self._macs_by_address.get(peer) == set():
                     what = f"the peer {peer} does not answer"
                     evidence = "no host on the link claims its address"
-                    yield self._problem(
+                    yield self._failed(
                         Step.PEERS, "vrrp_peer_silent", what, evidence, f"start that node, or {remedy}"
                     )
 
-    def _second_master(self, known: Sequence[Problem]) -> Finding:
+    def _second_master(self, daemon_problems: Sequence[Problem]) -> Finding:
         """Report a split whose cause is not on this node."""
         kind = "vrrp_second_master"
-        if self.heard:
+        if self.peer_adverts:
             what = "two nodes are masters: the other one does not take this node's adverts"
-            evidence = f"{self.heard[0].source} goes on advertising"
+            evidence = f"{self.peer_adverts[0].source} goes on advertising"
             remedy = "run the doctor on that node"
-        elif self._owners:
-            mac, address = next(iter(self._owners.items()))
+        elif self._vip_by_rival_mac:
+            mac, address = next(iter(self._vip_by_rival_mac.items()))
             what = "another host has the address too"
             evidence = f"{mac.hex(':')} claims {address}"
-            if self._is_whole:
+            if self._listened_long_enough:
                 evidence += ", and no advert of it arrives"
             remedy = moving_remedy(address)
             # A second master would keep announcing the address, and the daemon would have noticed it. So this
             # is some other host with the same address.
-            if not self._row.get("other_master"):
+            if not self._status.get("other_master"):
                 kind = "second_owner"
         else:
             what = "another node is master too"
-            evidence = "; ".join(problem.evidence for problem in known)
+            evidence = "; ".join(problem.evidence for problem in daemon_problems)
             remedy = "run the doctor on that node"
-        return self._problem(Step.ADDRESS, kind, what, evidence, remedy, is_critical=True)
+        return self._failed(Step.ADDRESS, kind, what, evidence, remedy, is_critical=True)
 
     # ------------------------------------------------------------ the steps without a cause
 
-    def _peers(self) -> Finding:
-        answering = [str(peer) for peer in self._other_peers() if self._claims.get(peer)]
+    def _peers_finding(self) -> Finding:
+        answering = [str(peer) for peer in self._other_peers() if self._macs_by_address.get(peer)]
         if answering:
             return passed(Step.PEERS, f"on the link: {', '.join(answering)}")
-        if self.heard:
-            return passed(Step.PEERS, f"{self.heard[0].source} advertises")
+        if self.peer_adverts:
+            return passed(Step.PEERS, f"{self.peer_adverts[0].source} advertises")
         return untested(Step.PEERS, "a backup is silent: run the doctor there too")
 
-    def _adverts(self) -> Finding:
+    def _adverts_finding(self) -> Finding:
         if self.is_master and self._is_sending:
             return passed(Step.ADVERTS, "they leave this node")
-        if not self.is_master and self.heard:
+        if not self.is_master and self.peer_adverts:
             return passed(
-                Step.ADVERTS, f"those of {self.heard[0].source} arrive on {self.heard[0].interface}"
+                Step.ADVERTS,
+                f"those of {self.peer_adverts[0].source} arrive on {self.peer_adverts[0].interface}",
             )
-        is_due = self._is_whole and self.is_steady and self.is_master and self._instance.virtual_addresses
-        if is_due and not self._instance.unicast_peers and not self._row.get("send_errors"):
+        should_advertise = (
+            self._listened_long_enough
+            and self.is_steady
+            and self.is_master
+            and self._instance.virtual_addresses
+        )
+        if should_advertise and not self._instance.unicast_peers and not self._status.get("send_errors"):
             what = "no advert leaves this node"
             remedy = "start the daemon, and let IP protocol 112 out"
-            return self._problem(
+            return self._failed(
                 Step.ADVERTS, "vrrp_advert_not_sent", what, "none was seen in two intervals", remedy
             )
         return untested(
-            Step.ADVERTS, "none was seen" + ("" if self._is_whole else ": wait longer, with --wait")
+            Step.ADVERTS,
+            "none was seen" + ("" if self._listened_long_enough else ": wait longer, with --wait"),
         )
 
-    def _address(self) -> Finding:
+    def _address_finding(self) -> Finding:
         if not self._addresses or not self.is_steady:
             return untested(Step.ADDRESS, "the state has just changed" if self._addresses else "it has none")
         if self.is_master:
@@ -315,17 +342,22 @@ class Election:
             if missing:
                 what = "the master does not have its address"
                 remedy = "see the log of the daemon"
-                return self._problem(
+                return self._failed(
                     Step.ADDRESS, "address_missing", what, str(missing[0]), remedy, is_critical=True
                 )
             return passed(Step.ADDRESS, f"{self._addresses[0]} is on this node")
-        if self._owners:
-            mac, address = next(iter(self._owners.items()))
+        if self._vip_by_rival_mac:
+            mac, address = next(iter(self._vip_by_rival_mac.items()))
             return passed(Step.ADDRESS, f"{address} is at {mac.hex(':')}")
-        if not self._row and self._is_whole and not self.heard and self._addresses[0] in self._claims:
+        if (
+            not self._status
+            and self._listened_long_enough
+            and not self.peer_adverts
+            and self._addresses[0] in self._macs_by_address
+        ):
             what = "no node is master"
             evidence = f"no advert arrives, and no host claims {self._addresses[0]}"
-            return self._problem(
+            return self._failed(
                 Step.ADDRESS, "vrrp_no_master", what, evidence, "start the daemon", is_critical=True
             )
         return untested(Step.ADDRESS, f"no host was seen to have {self._addresses[0]}")

@@ -16,7 +16,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.diagnosis.instance_clients import InstanceClients
 from keepalive_py.diagnosis.instance_election import Election, addresses_of
-from keepalive_py.diagnosis.overheard import Overheard
+from keepalive_py.diagnosis.overheard import PacketCapture
 from keepalive_py.diagnosis.prober import Prober, WhoHas
 from keepalive_py.diagnosis.report import Finding, Report, Step, failed, passed, untested
 from keepalive_py.kernel.host_network import Host
@@ -25,7 +25,7 @@ from keepalive_py.problem import Problem
 
 __all__ = ["InstanceDoctor"]
 
-Rows = Mapping[str, Mapping[str, Any]]  # of /v1/vrrp, by name
+Statuses = Mapping[str, Mapping[str, Any]]  # of /v1/vrrp, by name
 
 MAX_ASKED: Final = 4  # virtual addresses of one instance
 ADVERT_MARGIN: Final = 0.3  # s beyond two intervals
@@ -41,75 +41,86 @@ class InstanceDoctor:
     """Examines the VRRP instances of this node, and makes a report for each.
 
     It captures packets from its creation on, so the time that the caller spends on other examinations before
-    `examine` counts as listening time. `read_rows` returns the daemon's status of the instances, or None if
-    no daemon runs. All methods but `close` must run in the network namespace of VRRP.
+    `examine` counts as listening time. `read_statuses` returns the daemon's status of the instances, or None
+    if no daemon runs. All methods but `close` must run in the network namespace of VRRP.
     """
 
     def __init__(
-        self, config: Config, instances: Sequence[VrrpInstance], read_rows: Callable[[], Rows | None]
+        self, config: Config, instances: Sequence[VrrpInstance], read_statuses: Callable[[], Statuses | None]
     ) -> None:
         """Raises OSError."""
         self.gaps: list[str] = []
         self.balancing: set[Endpoint] = set()  # DR servers that have sent a connection back
         self._config = config
         self._instances = instances
-        self._read_rows = read_rows
-        self._before = read_rows()
-        self._wire = Overheard({address for instance in instances for address in addresses_of(instance)})
+        self._read_statuses = read_statuses
+        self._initial_statuses = read_statuses()
+        self._capture = PacketCapture(
+            {address for instance in instances for address in addresses_of(instance)}
+        )
 
     def close(self) -> None:
-        self._wire.close()
+        self._capture.close()
 
     def examine(
         self,
         diagnostics: Sequence[Diagnostic],
-        known: Callable[[], Sequence[Problem]],
+        read_problems: Callable[[], Sequence[Problem]],
         wait: float,
         client: Address | None,
     ) -> list[Report]:
-        """Take at most `wait` seconds for adverts and a client. `known` returns the problems of the daemon.
-        Raises KeepaliveError, OSError."""
+        """Take at most `wait` seconds for adverts and a client. `read_problems` returns the problems of the
+        daemon. Raises KeepaliveError, OSError."""
         with contextlib.closing(Host()) as host:
-            clients = InstanceClients(self._config, host, self._wire, client)
-            is_whole = self._listen(clients, wait)
-            rows_before = self._before or {}
-            rows_after = self._read_rows() or {}
-            problems = known()
+            clients = InstanceClients(self._config, host, self._capture, client)
+            listened_long_enough = self._listen(clients, wait)
+            statuses_before = self._initial_statuses or {}
+            statuses_after = self._read_statuses() or {}
+            problems = read_problems()
             claims = self._ask_neighbours(host)
             reports = []
             for instance in self._instances:
                 report = Report(f"vrrp_instance {instance.name}")
-                before = rows_before.get(instance.name, {})
-                row = rows_after.get(instance.name, {})
-                own = [problem for problem in problems if problem.where == report.service]
-                of_adverts = [problem for problem in own if problem.kind not in STEPS]
-                election = Election(self._config, instance, host, self._wire, claims, before, row, is_whole)
-                report.findings += election.findings(diagnostics, of_adverts)
+                before = statuses_before.get(instance.name, {})
+                status = statuses_after.get(instance.name, {})
+                instance_problems = [problem for problem in problems if problem.where == report.service]
+                advert_problems = [problem for problem in instance_problems if problem.kind not in STEPS]
+                election = Election(
+                    self._config, instance, host, self._capture, claims, before, status, listened_long_enough
+                )
+                report.findings += election.findings(diagnostics, advert_problems)
                 report.rival_may_be_backup = election.rival_may_be_backup()
-                for problem in own:
+                for problem in instance_problems:
                     if problem.kind in STEPS:
                         report.findings.append(failed(STEPS[problem.kind], problem))
-                report.findings.append(self._state(instance, row, is_steady=election.is_steady))
+                report.findings.append(self._trackers_finding(instance, status, is_steady=election.is_steady))
                 report.findings += clients.findings(instance, election)
                 reports.append(report)
             self.gaps += clients.gaps
             self.balancing = {
-                Endpoint(server, handshake.server.port) for handshake, server in clients.returned()
+                Endpoint(server, handshake.server.port) for handshake, server in clients.looped_handshakes()
             }
         return reports
 
-    def _state(self, instance: VrrpInstance, row: Mapping[str, Any], *, is_steady: bool) -> Finding:
-        if not row:
+    def _trackers_finding(
+        self, instance: VrrpInstance, status: Mapping[str, Any], *, is_steady: bool
+    ) -> Finding:
+        if not status:
             self.gaps.append(
                 f"no daemon runs vrrp_instance {instance.name}, so its state and trackers are unknown"
             )
             return untested(Step.TRACKERS, "only the daemon knows them")
-        if not is_steady or row["state"] == "INIT" or (row["state"] == "BACKUP" and not row.get("master")):
+        if (
+            not is_steady
+            or status["state"] == "INIT"
+            or (status["state"] == "BACKUP" and not status.get("master"))
+        ):
             self.gaps.append(f"vrrp_instance {instance.name} is in an election: run the doctor again")
-        if row["state"] == "INIT":
+        if status["state"] == "INIT":
             return untested(Step.TRACKERS, "the instance waits for their first results")
         return passed(
-            Step.TRACKERS, f"none has failed; {row['state']} with priority {row.get('effective_priority')}"
+            Step.TRACKERS,
+            f"none has failed; {status['state']} with priority {status.get('effective_priority')}",
         )
 
     def _listen(self, clients: InstanceClients, wait: float) -> bool:
@@ -117,14 +128,14 @@ class InstanceDoctor:
 
         Return whether the capture has lasted long enough for two adverts of each master.
         """
-        wire = self._wire
+        capture = self._capture
         needed = 2 * max(instance.advert_interval for instance in self._instances) + ADVERT_MARGIN
-        wire.listen(wire.began + min(needed, wait))
-        if any(map(clients.awaited, self._instances)):
-            wire.listen(wire.began + wait, clients.have_arrived)
-            clients.close_list()
-            wire.listen(time.monotonic() + ANSWER_TIME)
-        return time.monotonic() - wire.began >= needed
+        capture.listen(capture.began + min(needed, wait))
+        if any(map(clients.application_addresses, self._instances)):
+            capture.listen(capture.began + wait, clients.have_arrived)
+            clients.freeze_handshakes()
+            capture.listen(time.monotonic() + ANSWER_TIME)
+        return time.monotonic() - capture.began >= needed
 
     def _ask_neighbours(self, host: Host) -> dict[Address, set[bytes]]:
         """Return the hardware addresses of the other hosts that answer ARP for each virtual address and peer.
@@ -141,8 +152,10 @@ class InstanceDoctor:
             if silent:
                 prober.run((), 0, silent)
                 prober.listen(ANSWER_TIME)
-        own = {link.mac for link in host.links.values()}
-        return {address: {claim.mac for claim in claims} - own for address, claims in prober.claims.items()}
+        own_macs = {link.mac for link in host.links.values()}
+        return {
+            address: {claim.mac for claim in claims} - own_macs for address, claims in prober.claims.items()
+        }
 
     def _questions(self, host: Host) -> Iterator[WhoHas]:
         for instance in self._instances:

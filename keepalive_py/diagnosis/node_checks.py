@@ -48,7 +48,7 @@ IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 IPTABLES_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4, NFPROTO_IPV6
 
 
-def routed_methods(dataplane: str) -> tuple[Forwarding, ...]:
+def methods_needing_forwarding(dataplane: str) -> tuple[Forwarding, ...]:
     """Return the methods whose answers the kernel has to forward."""
     return (Forwarding.NAT,) if dataplane == IPVS and has_kernel_fullnat() else TRANSLATED
 
@@ -64,20 +64,20 @@ class NodeChecks:
         self.managed = ManagedAddresses(config)
         self.has_ipvs = dataplane == IPVS
         # There are three cases: plain IPVS, the only one whose packets pass the hook `input`; IPVS with the
-        # FULLNAT patches (`is_patched`); and the nftables dataplane.
-        self.is_patched = self.has_ipvs and has_kernel_fullnat()
-        self.passes_input = self.has_ipvs and not self.is_patched
+        # FULLNAT patches (`has_fullnat_patches`); and the nftables dataplane.
+        self.has_fullnat_patches = self.has_ipvs and has_kernel_fullnat()
+        self.passes_input = self.has_ipvs and not self.has_fullnat_patches
         self.priority: int = DNAT_PRIORITY  # of the hook at which the dataplane takes packets
-        if self.is_patched:
+        if self.has_fullnat_patches:
             self.priority = PATCHED_PRIORITY
         elif self.has_ipvs:
             self.priority = IPVS_PRIORITY
         self._dataplane = dataplane
-        self._dropped = dropped_by_vrrp(config) if self.passes_input else {}
+        self._dropped_by_vrrp = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
-        self._routed: tuple[Forwarding, ...] | None = None
+        self._routed_methods: tuple[Forwarding, ...] | None = None
         # Cached for the life of this object, because hundreds of servers can be behind one link.
-        self._forwards_except = cache(_forwards_except)
+        self._is_forwarding_off_only_on = cache(_is_forwarding_off_only_on)
         self._firewall_result = cache(firewall_result)
 
     def close(self) -> None:
@@ -86,19 +86,19 @@ class NodeChecks:
             self._ruleset.close()
 
     @property
-    def routed(self) -> tuple[Forwarding, ...]:
-        self._routed = self._routed or routed_methods(self._dataplane)
-        return self._routed
+    def routed_methods(self) -> tuple[Forwarding, ...]:
+        self._routed_methods = self._routed_methods or methods_needing_forwarding(self._dataplane)
+        return self._routed_methods
 
     @property
-    def forwarder(self) -> str:
+    def dataplane_label(self) -> str:
         """The name of the dataplane in messages. It is only meaningful if not `passes_input`."""
-        return "the FULLNAT kernel" if self.is_patched else "the nftables dataplane"
+        return "the FULLNAT kernel" if self.has_fullnat_patches else "the nftables dataplane"
 
     @property
     def early_chain(self) -> str:
         """For remedies: where a rule must be to see the packets of a dataplane that skips `input`."""
-        if self.is_patched:
+        if self.has_fullnat_patches:
             return "PREROUTING of the iptables table `raw`"
         return "a chain with `type filter hook prerouting priority -150`"
 
@@ -108,15 +108,15 @@ class NodeChecks:
         return self._ruleset
 
     def examine(self, service: Service) -> Iterator[Finding]:
-        yield self._address(service)
-        yield from self._firewall(service)
+        yield self._address_finding(service)
+        yield from self._firewall_findings(service)
         for server in service.servers:
             yield from self.route(service, server)
         for address in islice(service.local, MAX_LOCAL_ADDRESSES):
             if problem := self.unbound_problem(service, address):
                 yield failed(Step.RETURN_PATH, problem)
 
-    def _address(self, service: Service) -> Finding:
+    def _address_finding(self, service: Service) -> Finding:
         address = service.address
         if address is None:
             return untested(Step.ADDRESS, "the addresses of a firewall mark are not known")
@@ -147,8 +147,14 @@ class NodeChecks:
             return None
         name = subnet[0].name
         ignore = max(link_setting(Family.INET, scope, "arp_ignore") for scope in ("all", name))
-        holders = [self.host.links.get(index) for index, own in self.host.addresses if own.ip == address]
-        if ignore not in SILENT_ARP or not holders or any(link and link.has_arp for link in holders):
+        links_with_address = [
+            self.host.links.get(index) for index, assigned in self.host.addresses if assigned.ip == address
+        ]
+        if (
+            ignore not in SILENT_ARP
+            or not links_with_address
+            or any(link and link.has_arp for link in links_with_address)
+        ):
             return None
         what = "this node does not answer ARP for the virtual address"
         remedy = f"ip address add {address}/32 dev {shlex.quote(name)}"
@@ -173,7 +179,9 @@ class NodeChecks:
             # With a host route, the gateway may be another address of the server itself, and DR works.
             if not self.host.has_host_route(address):
                 yield failed(Step.ROUTE, not_on_link(where, f"the route is {route}"))
-        elif server.forwarding in self.routed and self._forwards_except(family, route.link.name):
+        elif server.forwarding in self.routed_methods and self._is_forwarding_off_only_on(
+            family, route.link.name
+        ):
             link = route.link.name
             what = f"forwarding is off on {link}, where the answers of the server arrive"
             name = "forwarding" if family is Family.INET else "force_forwarding"
@@ -196,12 +204,14 @@ class NodeChecks:
         elif address not in self.host.own_addresses:
             # No interface has the server's address. The kernel takes a whole prefix on `lo` as local, so look
             # for a virtual address with a prefix that covers the server.
-            for _, own in self.host.addresses:
-                if own.ip != vip or address not in own.network:
+            for _, assigned in self.host.addresses:
+                if assigned.ip != vip or address not in assigned.network:
                     continue
                 what = "the prefix of the virtual address on `lo` makes this node take the server's packets"
-                remedy = f"ip address del {own} dev lo; ip address add {vip}/{own.max_prefixlen} dev lo"
-                problem = Problem("address_covers_server", what, where, f"lo has {own}", remedy)
+                remedy = (
+                    f"ip address del {assigned} dev lo; ip address add {vip}/{assigned.max_prefixlen} dev lo"
+                )
+                problem = Problem("address_covers_server", what, where, f"lo has {assigned}", remedy)
                 yield failed(Step.ADDRESS, replace(problem, severity=Severity.CRITICAL))
 
     def unbound_problem(self, service: Service, address: Address) -> Problem | None:
@@ -228,9 +238,9 @@ class NodeChecks:
 
     # ------------------------------------------------------------ the firewall
 
-    def _firewall(self, service: Service) -> Iterator[Finding]:
-        if service.address in self._dropped:
-            yield failed(Step.FIREWALL, vrrp_problem(service, *self._dropped[service.address]))
+    def _firewall_findings(self, service: Service) -> Iterator[Finding]:
+        if service.address in self._dropped_by_vrrp:
+            yield failed(Step.FIREWALL, vrrp_problem(service, *self._dropped_by_vrrp[service.address]))
             return
         try:
             if self.ruleset.base_chains():
@@ -273,29 +283,29 @@ class NodeChecks:
     ) -> Iterator[Problem]:
         """Yield the rules that certainly drop the requests to one server, or its answers."""
         link = (route.link.ifindex, route.link.name)
-        end = server.endpoint
+        endpoint = server.endpoint
         where = service.name_of(server)
-        onward = replace(request, outgoing=link)
+        forwarded = replace(request, outgoing=link)
         if server.forwarding in TRANSLATED:
-            onward = replace(onward, target=end.address, target_port=end.port)
+            forwarded = replace(forwarded, target=endpoint.address, target_port=endpoint.port)
         # IPVS sends the requests on as if this host had made them, so they pass `output` and not `forward`.
         if self.has_ipvs:
-            drop = dropping(ruleset, Hook.OUTPUT, replace(onward, state=None))
+            drop = dropping(ruleset, Hook.OUTPUT, replace(forwarded, state=None))
         else:
-            drop = dropped_from_outside(ruleset, self.host, Hook.FORWARD, onward)
+            drop = dropped_from_outside(ruleset, self.host, Hook.FORWARD, forwarded)
         if drop:
-            yield firewall_problem(drop, onward, "the packets to the server", where)
-        if server.forwarding not in self.routed:
+            yield firewall_problem(drop, forwarded, "the packets to the server", where)
+        if server.forwarding not in self.routed_methods:
             return
         is_tracked = (
             not self.has_ipvs or server.forwarding is Forwarding.FNAT or read_sysctl(CONNTRACK) == "1"
         )
         # Without tracking conntrack does not see the request, and a TCP answer belongs to no connection.
-        untracked = INVALID if request.protocol is Protocol.TCP else None
+        untracked_state = INVALID if request.protocol is Protocol.TCP else None
         answer = Packet(
-            family=request.family, protocol=request.protocol, tcp_flags=SYN_ACK, source=end.address,
-            source_port=end.port, incoming=link,
-            state=request.state and (ESTABLISHED if is_tracked else untracked),
+            family=request.family, protocol=request.protocol, tcp_flags=SYN_ACK, source=endpoint.address,
+            source_port=endpoint.port, incoming=link,
+            state=request.state and (ESTABLISHED if is_tracked else untracked_state),
         )  # fmt: skip
         for hook in (Hook.PREROUTING, Hook.FORWARD):
             if drop := dropping(ruleset, hook, answer, IPVS_PRIORITY):
@@ -307,7 +317,7 @@ class NodeChecks:
                 yield problem
 
 
-def _forwards_except(family: Family, link: str) -> bool:
+def _is_forwarding_off_only_on(family: Family, link: str) -> bool:
     """Return whether forwarding is on in general, but off for this interface."""
     return not forwards_from(family, link) and not is_forwarding_off(family)
 

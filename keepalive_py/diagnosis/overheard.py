@@ -25,7 +25,7 @@ from keepalive_py.wire.probes import ETHERTYPE
 SNAP_BYTES: Final = 4200  # an advert with 255 IPv6 addresses
 MAX_HANDSHAKES: Final = 2000
 # After the deadline, queued packets are still read, but only this many times, so that a flood cannot go on.
-MAX_LATE: Final = 5000
+MAX_LATE_READS: Final = 5000
 TCP_HEAD: Final = struct.Struct("!HH9xB")  # the ports and the flags
 # Two filters in classic BPF. An instruction is: opcode, jump if true, jump if false, operand.
 # ADVERTS passes VRRP, and for IPv4 also AH, which can wrap an advert.
@@ -73,17 +73,19 @@ class Handshake(NamedTuple):
     server: Endpoint
 
 
-class Overheard:
+class PacketCapture:
     """Listens on all interfaces for VRRP adverts, and for TCP handshakes with the given addresses."""
 
     def __init__(self, addresses: Collection[Address]) -> None:
         """Raises OSError."""
         # How often each advert was seen. Those with priority 0, by which a master resigns, are left out.
         self.adverts: Counter[SeenAdvert] = Counter()
-        self.begun: dict[Handshake, set[Neighbour]] = {}  # with the neighbours that have delivered the SYN
+        self.syn_senders: dict[
+            Handshake, set[Neighbour]
+        ] = {}  # with the neighbours that have delivered the SYN
         self.accepted: set[Handshake] = set()
         self.refused: set[Handshake] = set()
-        self.passed_on: set[Handshake] = set()  # whose SYN this node has forwarded
+        self.forwarded: set[Handshake] = set()  # whose SYN this node has forwarded
         self.began = time.monotonic()
         self._addresses = addresses
         self._sockets: list[socket.socket] = []
@@ -106,14 +108,14 @@ class Overheard:
 
         The default `bool` returns False when called without arguments, so it never ends the reading early.
         """
-        late = 0
-        while late < MAX_LATE:
-            left = 0.0 if is_enough() else max(until - time.monotonic(), 0.0)
-            ready, _, _ = select.select(self._sockets, [], [], left)
+        late_reads = 0
+        while late_reads < MAX_LATE_READS:
+            remaining = 0.0 if is_enough() else max(until - time.monotonic(), 0.0)
+            ready, _, _ = select.select(self._sockets, [], [], remaining)
             if not ready:
                 return
-            if not left:
-                late += 1
+            if not remaining:
+                late_reads += 1
             for listener in ready:
                 with contextlib.suppress(BlockingIOError, IndexError, ValueError, struct.error, WireError):
                     packet, (interface, ethertype, direction, _, mac) = listener.recvfrom(SNAP_BYTES)
@@ -127,9 +129,9 @@ class Overheard:
         has_ah = protocol == vrrp.PROTOCOL_AH and body[0] == vrrp.PROTOCOL_VRRP
         if has_ah or protocol == vrrp.PROTOCOL_VRRP:
             advert = vrrp.decode(body[vrrp.AH_LENGTH :] if has_ah else body, source.version)
-            number = advert.virtual_router_id
+            vrid = advert.virtual_router_id
             addresses = frozenset(advert.addresses)
-            seen = SeenAdvert(neighbour.interface, is_sent, source, destination, has_ah, number, addresses)
+            seen = SeenAdvert(neighbour.interface, is_sent, source, destination, has_ah, vrid, addresses)
             if advert.priority:  # With 0 a master resigns.
                 self.adverts[seen] += 1
         elif protocol == packets.TCP and neighbour.interface != "lo":
@@ -142,15 +144,17 @@ class Overheard:
         self, source: Endpoint, target: Endpoint, flags: int, is_sent: bool, neighbour: Neighbour
     ) -> None:
         if flags & (tcp.SYN | tcp.ACK) == tcp.SYN:
-            key = Handshake(source, target)
-            if target.address in self._addresses and (key in self.begun or len(self.begun) < MAX_HANDSHAKES):
-                senders = self.begun.setdefault(key, set())
+            handshake = Handshake(source, target)
+            if target.address in self._addresses and (
+                handshake in self.syn_senders or len(self.syn_senders) < MAX_HANDSHAKES
+            ):
+                senders = self.syn_senders.setdefault(handshake, set())
                 if is_sent:
-                    self.passed_on.add(key)
+                    self.forwarded.add(handshake)
                 else:
                     senders.add(neighbour)
         elif is_sent and flags & (tcp.SYN | tcp.RST):  # this node's answer
-            key = Handshake(target, source)
-            if key in self.begun:
+            handshake = Handshake(target, source)
+            if handshake in self.syn_senders:
                 answered = self.refused if flags & tcp.RST else self.accepted
-                answered.add(key)
+                answered.add(handshake)

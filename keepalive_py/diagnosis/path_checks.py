@@ -62,22 +62,28 @@ class Path:
         self._is_tcp = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
         self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
         # `plan` sets the rest: the next hop, and the further probes.
-        self._neighbour: Neighbour | None = None
-        self._along: list[Probe] = []  # SYNs that are sent as the packets of clients would be
-        self._datagram: Probe | None = None  # the first of these as UDP, for a UDP service
+        self._next_hop: Neighbour | None = None
+        self._path_probes: list[Probe] = []  # SYNs that are sent as the packets of clients would be
+        self._udp_probe: Probe | None = None  # the first of these as UDP, for a UDP service
         # Through the tunnel, but to the server's own address. It tells a broken tunnel from a missing virtual
         # address.
-        self._into_tunnel: Probe | None = None
+        self._tunnel_probe: Probe | None = None
         # From an address outside the server's subnet. Its answer shows whether the return route of NAT leads
         # through this node.
-        self._from_outside: Probe | None = None
+        self._return_route_probe: Probe | None = None
         # Two SYNs with data, for the MTU. One has a single byte, to see whether the server answers such a SYN
         # at all. The other has the full size.
-        self._padded: tuple[Probe, ...] = ()
+        self._mtu_probes: tuple[Probe, ...] = ()
 
     @property
     def probes(self) -> list[Probe | None]:
-        return [*self._along, self._datagram, self._into_tunnel, self._from_outside, *self._padded]
+        return [
+            *self._path_probes,
+            self._udp_probe,
+            self._tunnel_probe,
+            self._return_route_probe,
+            *self._mtu_probes,
+        ]
 
     @property
     def mtu(self) -> int:
@@ -87,37 +93,42 @@ class Path:
 
     def client_packet_size(self, prober: Prober) -> int:
         """Return the size of a client's largest packets, from the MSS in the server's answers."""
-        answers = map(prober.answer, (*self._along, self.direct))
+        answers = map(prober.answer, (*self._path_probes, self.direct))
         mss = next((answer.mss for answer in answers if answer.mss), CLIENT_MTU)
-        return min(CLIENT_MTU, mss + self._headers)
+        return min(CLIENT_MTU, mss + self._header_size)
 
     @property
-    def _headers(self) -> int:
+    def _header_size(self) -> int:
         return IP_HEADER[(self.service.address or self._address).version] + TCP_HEADER
 
     @property
-    def _lacks_neighbour(self) -> bool:
-        return self.route.link.has_arp and not self.route.is_local and self._neighbour is None
+    def _is_next_hop_unresolved(self) -> bool:
+        return self.route.link.has_arp and not self.route.is_local and self._next_hop is None
 
     def plan(self, prober: Prober, neighbours: Mapping[tuple[int, Address], bytes]) -> None:
         """Choose the further probes, after `direct` was sent."""
         link = self.route.link
         mac = neighbours.get((link.ifindex, self.route.gateway or self._address))
-        self._neighbour = Neighbour(link.name, mac) if mac and link.has_arp else None
-        if self.direct is None or (self._lacks_neighbour and prober.answer(self.direct).kind is Kind.SILENT):
+        self._next_hop = Neighbour(link.name, mac) if mac and link.has_arp else None
+        if self.direct is None or (
+            self._is_next_hop_unresolved and prober.answer(self.direct).kind is Kind.SILENT
+        ):
             return
         if self.route.is_local or self.method in TRANSLATED:
             self._plan_translated(self.direct)
         elif self.service.address is not None:
             self._plan_untranslated(self.direct, self.service.address)
-        if not self._along:
+        if not self._path_probes:
             return
-        first = self._along[0]
+        first = self._path_probes[0]
         if self.service.key.protocol is Protocol.UDP and self.server.endpoint.port:
-            self._datagram = first._replace(is_udp=True)
+            self._udp_probe = first._replace(is_udp=True)
         if self._is_tcp and not self.route.is_local and prober.answer(self.direct).kind is not Kind.SILENT:
             size = min(self.mtu, self.client_packet_size(prober))
-            self._padded = (first._replace(padding=1), first._replace(padding=max(1, size - self._headers)))
+            self._mtu_probes = (
+                first._replace(padding=1),
+                first._replace(padding=max(1, size - self._header_size)),
+            )
 
     def _plan_translated(self, direct: Probe) -> None:
         """Plan the probes of NAT and FULLNAT, and of a server on this node."""
@@ -130,17 +141,17 @@ class Path:
             ]
             stride = max(1, math.ceil(len(usable) / MAX_SOURCES))
             spread = usable[::stride]
-            self._along = [direct._replace(source=address) for address in spread]
+            self._path_probes = [direct._replace(source=address) for address in spread]
             return
-        self._along = [direct]
+        self._path_probes = [direct]
         vip = self.service.address
         if (
             vip is not None
             and not self.route.is_local
             and self._host.is_local(vip)
-            and not self._is_beside(vip)
+            and not self._is_in_server_subnet(vip)
         ):
-            self._from_outside = direct._replace(source=vip)
+            self._return_route_probe = direct._replace(source=vip)
 
     def _plan_untranslated(self, direct: Probe, vip: Address) -> None:
         """Plan the probes of DR and TUN, which are addressed to the virtual address.
@@ -156,14 +167,14 @@ class Path:
         target = Endpoint(vip, self._port)
         if self.method is Forwarding.TUN:
             ends = TunnelEnds(direct.source, self._address, self.server.tunnel)
-            self._along = [Probe(source, target, ends)]
-            self._into_tunnel = direct._replace(via=ends) if source == direct.source else None
-        elif self._neighbour is not None:
+            self._path_probes = [Probe(source, target, ends)]
+            self._tunnel_probe = direct._replace(via=ends) if source == direct.source else None
+        elif self._next_hop is not None:
             # The gateway may be the server itself or a router. A hop limit of 1 keeps a router from
             # forwarding the probe.
-            self._along = [Probe(source, target, self._neighbour, hops=1 if self.route.gateway else 64)]
+            self._path_probes = [Probe(source, target, self._next_hop, hops=1 if self.route.gateway else 64)]
 
-    def _is_beside(self, address: Address) -> bool:
+    def _is_in_server_subnet(self, address: Address) -> bool:
         """Return whether an address is in the subnet of the server, as far as this node can tell."""
         subnet = self._host.subnet_of(self._address)
         return subnet is not None and address in subnet[1].network
@@ -177,7 +188,7 @@ class Path:
 
     def findings(self, prober: Prober) -> Iterator[Finding]:
         direct = prober.answer(self.direct)
-        if self._lacks_neighbour and direct.kind in (Kind.SILENT, Kind.REJECTED):
+        if self._is_next_hop_unresolved and direct.kind in (Kind.SILENT, Kind.REJECTED):
             hop = self.route.gateway or self._address
             link = self.route.link.name
             what = f"{'the gateway to the server' if self.route.gateway else 'the server'} is not on the link"
@@ -190,7 +201,7 @@ class Path:
             return
         result = passed if direct.has_arrived else untested
         yield result(Step.ROUTE, f"the route to the servers is {self.route}")
-        answers = [prober.answer(probe) for probe in self._along]
+        answers = [prober.answer(probe) for probe in self._path_probes]
         if all(answer.kind is Kind.NOT_SENT for answer in answers):
             why = next((answer.detail for answer in answers), "this node has no address to probe from, or to")
             # Sending fails with EPERM if netfilter drops the packet, for a rule or a full conntrack table.
@@ -201,26 +212,26 @@ class Path:
                 remedy = f"accept the packets to {self._address} at the hooks output and postrouting"
                 yield self._failed(Step.SERVER, "firewall_drops", what, f"a probe fails: {why}", remedy)
             yield untested(Step.SERVER, f"no probe along the path of {self.method.value}: {why}")
-        elif not any(answer.has_arrived for answer in (*answers, prober.answer(self._datagram))):
-            yield self._unanswered(prober, direct, answers[0])
+        elif not any(answer.has_arrived for answer in (*answers, prober.answer(self._udp_probe))):
+            yield self._explain_no_answer(prober, direct, answers[0])
         else:
-            yield from self._listener(prober, answers)
+            yield from self._listener_findings(prober, answers)
             if self.method is Forwarding.FNAT and any(answer.has_arrived for answer in answers):
-                lost = [probe.source for probe in self._along if not prober.answer(probe).has_arrived]
+                lost = [probe.source for probe in self._path_probes if not prober.answer(probe).has_arrived]
                 if lost:
-                    yield self._local_return_path(lost)
+                    yield self._explain_lost_local_addresses(lost)
                     # The answer to a large probe could be lost in the same way.
                     yield untested(Step.MTU, "it takes local addresses that are all answered")
                     return
                 yield passed(Step.RETURN_PATH, "the local addresses are answered")
-            yield from self._packet_size(prober)
+            yield from self._mtu_findings(prober)
 
-    def _listener(self, prober: Prober, answers: Sequence[Answer]) -> Iterator[Finding]:
-        target = self._along[0].target
+    def _listener_findings(self, prober: Prober, answers: Sequence[Answer]) -> Iterator[Finding]:
+        target = self._path_probes[0].target
         if self._is_tcp:
             answer = next((reply for reply in answers if reply.has_arrived), answers[0])
         else:
-            answer = prober.answer(self._datagram)
+            answer = prober.answer(self._udp_probe)
         if answer.kind is Kind.ACCEPTED:
             yield passed(Step.SERVER, f"a SYN along the path of {self.method.value} is accepted")
             return
@@ -238,9 +249,9 @@ class Path:
                 evidence += f", but {self.server.endpoint} accepts it"
         yield self._failed(Step.SERVER, "not_listening", what, evidence, remedy)
 
-    def _unanswered(self, prober: Prober, direct: Answer, answer: Answer) -> Finding:
+    def _explain_no_answer(self, prober: Prober, direct: Answer, answer: Answer) -> Finding:
         """Explain why no probe along the path was answered. `answer` is the result of the first one."""
-        probe = self._along[0]
+        probe = self._path_probes[0]
         vip = self.service.address
         if self.method is Forwarding.DR and self.route.gateway and answer.kind is Kind.REJECTED:
             problem = not_on_link(self.service.name_of(self.server), f"the next hop {answer}")
@@ -259,8 +270,8 @@ class Path:
                 Step.SERVER, "server_silent", "the server does not answer", evidence, remedy
             )
         elif self.method is Forwarding.FNAT:
-            finding = self._local_return_path([sent.source for sent in self._along])
-        elif self._into_tunnel is not None and not prober.answer(self._into_tunnel).has_arrived:
+            finding = self._explain_lost_local_addresses([sent.source for sent in self._path_probes])
+        elif self._tunnel_probe is not None and not prober.answer(self._tunnel_probe).has_arrived:
             what = "rp_filter on the server's tunnel device, or a firewall, drops the tunnelled packets"
             evidence = f"{self.server.endpoint} answers directly, but not through the tunnel"
             device = tunnel_device(self.server, vip)
@@ -289,32 +300,32 @@ class Path:
         # The probe was a SYN, which proves little for a service that is not TCP to one port.
         return failed(finding.step, replace(finding.problem, severity=Severity.WARNING))
 
-    def _local_return_path(self, lost: Sequence[Address]) -> Finding:
+    def _explain_lost_local_addresses(self, lost: Sequence[Address]) -> Finding:
         if unbound := self._checks.unbound_problem(self.service, lost[0]):
             return failed(Step.RETURN_PATH, replace(unbound, severity=self._severity))
         vip = self.service.address
-        by_bgp = next((link for link in self._host.links.values() if link.name == LOCAL_INTERFACE), None)
+        bgp_link = next((link for link in self._host.links.values() if link.name == LOCAL_INTERFACE), None)
         is_elsewhere = vip is not None and vip in self._checks.managed and not self._host.is_local(vip)
-        if is_elsewhere or (by_bgp and not by_bgp.is_up):
+        if is_elsewhere or (bgp_link and not bgp_link.is_up):
             return untested(Step.RETURN_PATH, "the local addresses may be routed to the node that serves")
         evidence = f"the server answers other addresses, but not {', '.join(map(str, lost))}"
         remedy = "on the server: admit the local addresses in the firewall"
-        if self._is_beside(lost[0]) and not self.route.gateway:  # it needs no route
+        if self._is_in_server_subnet(lost[0]) and not self.route.gateway:  # it needs no route
             what = "the server's firewall does not admit a local address"
             return self._failed(Step.SERVER, "local_address_filtered", what, evidence, remedy)
         what = "the answers to a local address do not come back to this node"
-        if by_bgp:
+        if bgp_link:
             remedy += "; and here: load the output of `keepalive-ctl render` into the routing daemon again"
         else:
             remedy += f"; and there or on its router: ip route add {lost[0]} via {self.route.source}"
         return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)
 
-    def _packet_size(self, prober: Prober) -> Iterator[Finding]:
-        small, large = map(prober.answer, self._padded or (None, None))
+    def _mtu_findings(self, prober: Prober) -> Iterator[Finding]:
+        small, large = map(prober.answer, self._mtu_probes or (None, None))
         if not small.has_arrived:
             yield untested(Step.MTU, "it takes a server that answers a SYN with data")
             return
-        size = self._padded[1].padding + self._headers
+        size = self._mtu_probes[1].padding + self._header_size
         if large.kind is Kind.SILENT:
             what = "large packets are lost on the way to the server"
             evidence = f"a small packet is answered; one of {size} bytes is not, not even by ICMP"
@@ -341,7 +352,7 @@ class Path:
         `is_answering` says that the traces show answers passing this node.
         """
         direct = prober.answer(self.direct)
-        outside = prober.answer(self._from_outside)
+        outside = prober.answer(self._return_route_probe)
         vip = self.service.address
         # The server's answer to the outside address came from another neighbour than its direct answer. So
         # the server routes such answers through a router, and not straight to this node.
@@ -350,7 +361,7 @@ class Path:
         )
         is_probe_lost = is_detour or (outside.kind is Kind.SILENT and direct.has_arrived)
         if stuck:
-            return self._half_open(stuck, is_answering=is_answering, is_probe_lost=is_probe_lost)
+            return self._explain_half_open(stuck, is_answering=is_answering, is_probe_lost=is_probe_lost)
         if has_new and self.method not in TRANSLATED:
             return untested(Step.RETURN_PATH, "only handshakes were seen; the answers do not pass this node")
         if has_new or (outside.has_arrived and not is_detour):
@@ -362,7 +373,9 @@ class Path:
             return None
         return untested(Step.RETURN_PATH, "only a client's connection shows it")
 
-    def _half_open(self, stuck: Sequence[Session], *, is_answering: bool, is_probe_lost: bool) -> Finding:
+    def _explain_half_open(
+        self, stuck: Sequence[Session], *, is_answering: bool, is_probe_lost: bool
+    ) -> Finding:
         """Return the most likely reason why the connections `stuck` stay half open."""
         clients = [ip_address(session.client) for session in stuck]
         evidence = f"connections stay half open: {len(stuck)}, such as from {clients[0]}"
@@ -370,7 +383,11 @@ class Path:
             what = "this node has no route to the clients"
             remedy = "ip route add default via GATEWAY"
             return self._failed(Step.RETURN_PATH, "no_route_to_client", what, evidence, remedy)
-        if self.method is Forwarding.NAT and not is_answering and all(map(self._is_beside, clients)):
+        if (
+            self.method is Forwarding.NAT
+            and not is_answering
+            and all(map(self._is_in_server_subnet, clients))
+        ):
             what = "the client is in the subnet of the server, which answers it directly, past this node"
             remedy = f"use FNAT or DR; or on the server: ip route add {clients[0]} via {self.route.source}"
             return self._failed(Step.RETURN_PATH, "client_beside_server", what, evidence, remedy)

@@ -28,7 +28,7 @@ PORTS: Final = 65536 - FIRST_PORT
 ATTEMPTS: Final = 3  # each from another port
 BATCH_SIZE: Final = 32  # probes between two readings of the answers
 # After a deadline, at most this many queued packets are still read, so that a flood cannot prolong a run.
-MAX_LATE: Final = 1000
+MAX_LATE_READS: Final = 1000
 ETH_P_ALL: Final = 3
 SNAP_BYTES: Final = 256
 BUFFER_BYTES: Final = 4 << 20
@@ -133,7 +133,7 @@ class Prober:
         self._sent: dict[int, tuple[Probe, int]] = {}  # by source port, with the sequence number
         # When this node first sent a "too big" error, by the source, target and sequence number of the
         # segment.
-        self._too_big: dict[tuple[Endpoint, Endpoint, int], float] = {}
+        self._too_big_since: dict[tuple[Endpoint, Endpoint, int], float] = {}
         start = secrets.randbelow(PORTS)
         self._ports = (FIRST_PORT + number % PORTS for number in itertools.count(start))
         self._listener = self._open(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(ETH_P_ALL))
@@ -161,7 +161,7 @@ class Prober:
         for _ in range(ATTEMPTS):
             unanswered = [probe for probe in wanted if probe not in self._answers]
             for count, probe in enumerate(unanswered, 1):
-                self._start(probe)
+                self._send_probe(probe)
                 if count % BATCH_SIZE == 0:
                     self.listen(0.002)
             deadline = time.monotonic() + timeout / ATTEMPTS
@@ -174,11 +174,14 @@ class Prober:
         """Read answers for this time. Packets that are already queued are read even after it, because on a
         busy host the time can pass before the first reading."""
         deadline = time.monotonic() + seconds
-        late = 0
+        late_reads = 0
         listener = [self._listener]
-        while late < MAX_LATE and select.select(listener, [], [], max(deadline - time.monotonic(), 0))[0]:
+        while (
+            late_reads < MAX_LATE_READS
+            and select.select(listener, [], [], max(deadline - time.monotonic(), 0))[0]
+        ):
             if time.monotonic() > deadline:
-                late += 1
+                late_reads += 1
             with contextlib.suppress(BlockingIOError):
                 packet, (interface, ethertype, direction, _, mac) = self._listener.recvfrom(SNAP_BYTES)
                 self._on_packet(packet, ethertype, direction, Neighbour(interface, mac))
@@ -191,7 +194,7 @@ class Prober:
             if direction == socket.PACKET_HOST:
                 self._on_reply(reply, sender)
             elif direction == socket.PACKET_OUTGOING and reply.kind is Kind.TOO_BIG:
-                first = self._too_big.setdefault(
+                first = self._too_big_since.setdefault(
                     (reply.source, reply.target, reply.sequence), time.monotonic()
                 )
                 if time.monotonic() - first > RETRANSMISSION_GAP:
@@ -212,7 +215,7 @@ class Prober:
                         probe, source, packets.segment(source, probe.target, reply.sequence + 1, tcp.RST)
                     )
 
-    def _start(self, probe: Probe) -> None:
+    def _send_probe(self, probe: Probe) -> None:
         source = Endpoint(probe.source, next(self._ports))
         sequence = secrets.randbits(32)
         self._sent[source.port] = probe, sequence
@@ -240,15 +243,17 @@ class Prober:
             packet = packets.encapsulated(packet, Endpoint(via.source, source.port), target, via.tunnel)
         self._sender(family_of(target)).sendto(packet, (str(target), 0))
 
-    def _sender(self, way: str | int) -> socket.socket:
+    def _sender(self, interface_or_family: str | int) -> socket.socket:
         """Return the socket for an interface or an address family."""
-        if way not in self._senders:
-            if isinstance(way, str):
-                self._senders[way] = self._open(socket.AF_PACKET, socket.SOCK_DGRAM, 0)
-                self._senders[way].bind((way, 0))
+        if interface_or_family not in self._senders:
+            if isinstance(interface_or_family, str):
+                self._senders[interface_or_family] = self._open(socket.AF_PACKET, socket.SOCK_DGRAM, 0)
+                self._senders[interface_or_family].bind((interface_or_family, 0))
             else:
-                self._senders[way] = self._open(way, socket.SOCK_RAW, socket.IPPROTO_RAW)
-        return self._senders[way]
+                self._senders[interface_or_family] = self._open(
+                    interface_or_family, socket.SOCK_RAW, socket.IPPROTO_RAW
+                )
+        return self._senders[interface_or_family]
 
     def _open(self, family: int, kind: int, protocol: int) -> socket.socket:
         opened = self._sockets.enter_context(socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol))

@@ -43,7 +43,7 @@ TUNNEL_KINDS: Final = {
 }
 MAX_LOCAL_ADDRESSES: Final = 64
 # The steps whose failure proves nothing if a DNAT rule on this host may redirect the packets.
-REDIRECTED: Final = (Step.ADDRESS, Step.ARP, Step.LISTENER)
+STEPS_BYPASSED_BY_DNAT: Final = (Step.ADDRESS, Step.ARP, Step.LISTENER)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,7 +81,7 @@ def examine(host: Host, role: Role) -> Report:
     if redirect:  # the packets then need neither the address nor a listener on it
         note = f"{redirect} may take the packets elsewhere; the doctor on a node sees the result"
         for index, finding in enumerate(findings):
-            if finding.outcome is Outcome.CRITICAL and finding.step in REDIRECTED:
+            if finding.outcome is Outcome.CRITICAL and finding.step in STEPS_BYPASSED_BY_DNAT:
                 findings[index] = untested(finding.step, note)
     return Report(str(role), findings)
 
@@ -125,7 +125,8 @@ def _filters_sources(host: Host, link: Link) -> bool:
     """
     mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
     return mode == 1 or (
-        mode > 1 and not any(at == link.ifindex and own.version == 4 for at, own in host.addresses)
+        mode > 1
+        and not any(ifindex == link.ifindex and assigned.version == 4 for ifindex, assigned in host.addresses)
     )
 
 
@@ -151,9 +152,9 @@ def _arp(host: Host, role: Role) -> Finding:
             return untested(Step.ARP, "there are firewall rules for ARP; the doctor on a node asks this host")
     ignore = max(link_setting(Family.INET, scope, "arp_ignore") for scope in ("all", link.name))
     announce = max(link_setting(Family.INET, scope, "arp_announce") for scope in ("all", link.name))
-    for index, own in host.addresses:
-        if own.ip == vip and index == link.ifindex:
-            remedy = f"ip address del {own} dev {shlex.quote(link.name)}"
+    for index, assigned in host.addresses:
+        if assigned.ip == vip and index == link.ifindex:
+            remedy = f"ip address del {assigned} dev {shlex.quote(link.name)}"
             remedy += f"; ip address add {vip}/{vip.max_prefixlen} dev lo"
             return _critical(Step.ARP, role, "server_answers_arp", what, f"{vip} is on {link.name}", remedy)
     if vip.version == 4 and ignore not in SILENT_ARP:
@@ -246,11 +247,11 @@ def _return_path(host: Host, role: Role) -> Finding:
         )
     if route.gateway in (*role.nodes, role.virtual.address):
         return passed(Step.RETURN_PATH, evidence)
-    beside = [node for node in role.nodes if host.subnet_of(node)]
-    if not beside:
+    nodes_on_link = [node for node in role.nodes if host.subnet_of(node)]
+    if not nodes_on_link:
         return untested(Step.RETURN_PATH, f"{evidence}, and has to lead through the node: see --node")
     what = "the answers do not go through the node, which NAT needs"
-    remedy = f"ip route replace default via {beside[0]}"
+    remedy = f"ip route replace default via {nodes_on_link[0]}"
     return _critical(Step.RETURN_PATH, role, "no_return_route", what, evidence, remedy)
 
 

@@ -43,10 +43,11 @@ class Refusals:
 
     def __init__(self, dataplane: str) -> None:
         self._dataplane = dataplane
-        # For `_vanished`: the table's services, their kinds, and the last values of the nftables counters.
+        # For `_nftables_suspects`: the table's services, their kinds, and the last values of the nftables
+        # counters.
         self._keys: list[ServiceKey] = []
         self._kinds: set[Kind] = set()
-        self._counted: dict[tuple[str, bytes], int] = {}
+        self._connection_counts: dict[tuple[str, bytes], int] = {}
         # The suspects, each with the time and the values of its last counters; None before the first reading.
         self.watched: dict[Member, tuple[float, Counters] | None] = {}
         # The confirmed servers, each with the number of connections in the last comparison.
@@ -59,11 +60,15 @@ class Refusals:
 
         Blocks, and must run in the network namespace of the table. Raises KeepaliveError, OSError.
         """
-        new = _closed(table, tracker) if self._dataplane == IPVS else self._vanished(table, tracker)
+        new = (
+            _ipvs_suspects(table, tracker)
+            if self._dataplane == IPVS
+            else self._nftables_suspects(table, tracker)
+        )
         members = [
             (key, server)
             for key, server in (*self.watched, *new)
-            if is_ours(key) and _serves(table, (key, server))
+            if is_ours(key) and _gets_clients(table, (key, server))
         ]
         self.watched = {as_in(table, member): self.watched.get(member) for member in members}
         self._refused = {member: count for member, count in self._refused.items() if member in self.watched}
@@ -99,14 +104,14 @@ class Refusals:
                 Severity.CRITICAL,
             )
 
-    def _vanished(self, table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
+    def _nftables_suspects(self, table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
         """Yield the servers whose nftables counter has grown, but that have no new sampled connection."""
-        before = self._counted
-        self._counted = {}
+        before = self._connection_counts
+        self._connection_counts = {}
         present = tracker.progressing | tracker.reset
         # Encoded as in the keys of the counters: with a padded port, and without one.
-        seen = {server + port.to_bytes(2) + bytes(2) for _, _, server, port in present}
-        seen |= {server for _, _, server, _ in present}
+        sampled_servers = {server + port.to_bytes(2) + bytes(2) for _, _, server, port in present}
+        sampled_servers |= {server for _, _, server, _ in present}
         keys = list(table)
         if keys != self._keys:
             self._keys = keys
@@ -115,18 +120,23 @@ class Refusals:
         with contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
             for kind in self._kinds:
                 for raw, (count, _) in kernel.counters(kind.connections).items():
-                    self._counted[kind.name, raw] = count
-                    if count > before.get((kind.name, raw), 0) and raw[kind.key_length :] not in seen:
+                    self._connection_counts[kind.name, raw] = count
+                    if (
+                        count > before.get((kind.name, raw), 0)
+                        and raw[kind.key_length :] not in sampled_servers
+                    ):
                         key = kind.decode(raw[: kind.key_length])
                         server = decode_endpoint(raw[kind.key_length :], kind.family)
                         # A counter without a port stands for all servers of the service at that address.
-                        own = [server] if server.port or key not in table else table[key].destinations
+                        candidates = [server] if server.port or key not in table else table[key].destinations
                         yield from (
-                            (key, candidate) for candidate in own if candidate.address == server.address
+                            (key, candidate)
+                            for candidate in candidates
+                            if candidate.address == server.address
                         )
 
 
-def _closed(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
+def _ipvs_suspects(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
     """Yield the servers whose new connections in IPVS are all closed."""
     if targets := tracker.reset - tracker.progressing:
         owners = Owners.of_table(table)
@@ -134,7 +144,7 @@ def _closed(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
             yield from owners.members(Path(Protocol.TCP, *target))
 
 
-def _serves(table: Table, member: Member) -> bool:
+def _gets_clients(table: Table, member: Member) -> bool:
     key, server = member
     destination = table[key].destinations.get(server) if key in table and server.port else None
     return destination is not None and destination.weight > 0 and destination.forwarding in OWN_PORT

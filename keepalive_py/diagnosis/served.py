@@ -43,11 +43,11 @@ class Served:
                     seen_at[target_of(session)] = now
         self._seen_at = seen_at
 
-    def places(self, now: float) -> set[str]:
+    def locations(self, now: float) -> set[str]:
         """Return the services and servers that were served within MAX_AGE, spelled as in `Problem.where`."""
-        places = set()
+        locations = set()
         for (virtual, port, server, server_port), at in self._seen_at.items():
             if now - at < MAX_AGE:
                 service = f"TCP {show_end(virtual, port)}"
-                places |= {service, server_place(show_end(server, server_port), service)}
-        return places
+                locations |= {service, server_place(show_end(server, server_port), service)}
+        return locations

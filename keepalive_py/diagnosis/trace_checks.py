@@ -3,7 +3,7 @@
 A trace is the passage of one packet through the hooks of netfilter. Its `first` header is as it arrived, and
 its `last` as it left or ended. Its `places` are the checkpoints that it has reached: "first_input" is before
 all other chains of the hook `input`, and "last_input" is after them. `watch` collects the traces. The result
-is a `Sighting`, which `evidence` weighs.
+is a `TraceResult`, which `evidence` weighs.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ MAX_RULE_NAMES: Final = 4
 FULL_SIZE: Final = 1500  # bytes; more data than this takes a packet of the usual MTU
 
 
-class Sighting(NamedTuple):
+class TraceResult(NamedTuple):
     """What one watched connection shows."""
 
     client: Address
@@ -50,15 +50,15 @@ class Sighting(NamedTuple):
     is_complete: bool
     findings: list[Finding]  # the steps that were seen to work
     failure: Finding | None = None
-    is_located: bool = False  # `failure` has the cause, and not only the packet's last position
+    is_cause_known: bool = False  # `failure` has the cause, and not only the packet's last position
     has_handshake: bool = False  # the handshake is complete, so the client's address is not forged
     may_be_forged: bool = False  # a SYN with a false source would fail in the same way
     # These five are copied from `watch.Connection`, which explains them.
     is_waiting: bool = False
     has_answer: bool = False
     is_one_way: bool = False
-    is_latecomer: bool = False
-    is_abandoned: bool = False
+    began_too_late: bool = False
+    was_redispatched: bool = False
 
     @property
     def kind(self) -> str:
@@ -66,12 +66,12 @@ class Sighting(NamedTuple):
         return self.failure.problem.kind if self.failure and self.failure.problem else ""
 
 
-def closing_servers(evaluated: Sequence[tuple[Connection, Sighting]]) -> Iterator[Finding]:
+def closing_servers(evaluated: Sequence[tuple[Connection, TraceResult]]) -> Iterator[Finding]:
     """Yield the servers that have closed a connection without an answer, and answered no other."""
-    skipped = {sighting.server for connection, sighting in evaluated if transfer.has_data(connection.answers)}
-    for connection, sighting in evaluated:
-        server = sighting.server
-        if server is None or server in skipped or not sighting.is_complete:
+    skipped = {result.server for connection, result in evaluated if transfer.has_data(connection.answers)}
+    for connection, result in evaluated:
+        server = result.server
+        if server is None or server in skipped or not result.is_complete:
             continue
         if transfer.is_closed_unanswered(connection.requests, connection.answers):
             skipped.add(server)
@@ -84,19 +84,19 @@ def closing_servers(evaluated: Sequence[tuple[Connection, Sighting]]) -> Iterato
             )
 
 
-def silent_servers(evaluated: Sequence[tuple[Connection, Sighting]], timeout: float) -> Iterator[Finding]:
+def silent_servers(evaluated: Sequence[tuple[Connection, TraceResult]], timeout: float) -> Iterator[Finding]:
     """Yield a finding for each server that has answered no request, while others of the service have.
 
     If no server answers, nothing is reported, because the protocol may have no answers. With DR the packets
     do not show the server, so the finding names the service.
     """
-    answering = {sighting.server for _, sighting in evaluated if sighting.has_answer}
+    answering = {result.server for _, result in evaluated if result.has_answer}
     if not answering:
         return
-    for connection, sighting in evaluated:
-        server = sighting.server
+    for connection, result in evaluated:
+        server = result.server
         service = connection.service
-        if not (sighting.is_complete and sighting.is_waiting and connection.is_overdue):
+        if not (result.is_complete and result.is_waiting and connection.is_overdue):
             continue
         # The connection is over, or has more packets than are traced, so an answer may have been missed.
         is_cut_short = connection.has_ended or len(connection.requests) >= FIRST_PACKETS
@@ -136,37 +136,37 @@ class TraceChecks:
         self._connection = connection
         self._service = connection.service
         # The first request that has passed this node, or else the very first request.
-        self._request = max(connection.requests, key=lambda each: each.has_passed)
+        self._request = max(connection.requests, key=lambda trace: trace.has_passed)
         self._client = self._request.first.source
         self._virtual = self._request.first.target
         self._server = next(filter(self._is_chosen, self._service.servers), None)
         # DR or TUN: the packets are not translated, and the answers do not pass this node.
-        self._is_routed = self._server is not None and self._server.forwarding not in TRANSLATED
+        self._is_direct_return = self._server is not None and self._server.forwarding not in TRANSLATED
         self._is_balanced = self._server is not None
         if self._server is not None and self._server.forwarding is Forwarding.DR:
             # With DR, the packets to all servers differ only in their MAC address. So the match above was
             # just the first DR server, and the real one is unknown.
             self._server = None
-        self._findings = [passed(Step.CLIENT, f"packets arrive on {self._link(self._request)}")]
-        # These two become fields of the `Sighting`. The method that explains a failure may change them.
-        self._is_located = True
+        self._findings = [passed(Step.CLIENT, f"packets arrive on {self._incoming_link(self._request)}")]
+        # These two become fields of the `TraceResult`. The method that explains a failure may change them.
+        self._is_cause_known = True
         self._may_be_forged = False
 
-    def evaluate(self) -> Sighting:
+    def evaluate(self) -> TraceResult:
         if is_held_back(self._connection.requests[0]):
             note = "a SYN waits until session replication has deleted a stale entry of its ports"
             self._findings.append(passed(Step.CLIENT, note))
-        failure = self._failure()
+        failure = self._find_failure()
         connection = self._connection
         is_complete = failure is None and connection.is_complete
         if is_complete and not connection.is_waiting:
             self._findings += self._working_steps()
-        return Sighting(
-            self._client.address, self._server, is_complete, self._findings, failure, self._is_located,
+        return TraceResult(
+            self._client.address, self._server, is_complete, self._findings, failure, self._is_cause_known,
             has_handshake=connection.is_complete, may_be_forged=self._may_be_forged,
             is_waiting=connection.is_waiting, has_answer=connection.has_answer,
-            is_one_way=connection.is_one_way, is_latecomer=connection.is_latecomer,
-            is_abandoned=connection.is_abandoned,
+            is_one_way=connection.is_one_way, began_too_late=connection.began_too_late,
+            was_redispatched=connection.was_redispatched,
         )  # fmt: skip
 
     def _working_steps(self) -> Iterator[Finding]:
@@ -179,7 +179,7 @@ class TraceChecks:
             )
         else:
             yield passed(Step.SERVER, "a client's handshake completes")
-        if not connection.has_answer and not self._is_routed:
+        if not connection.has_answer and not self._is_direct_return:
             yield passed(Step.RETURN_PATH, "the answer to a SYN reaches a client")
         if connection.is_tcp and transfer.acknowledged_bytes(connection.requests) > FULL_SIZE:
             yield passed(Step.MTU, "large answers reach a client")
@@ -188,15 +188,15 @@ class TraceChecks:
         """Return whether the request, as it was last seen, fits having been sent to this server."""
         request = self._request
         target = self._request.last.target
-        own = server.endpoint
+        endpoint = server.endpoint
         if server.forwarding in TRANSLATED:
-            return target.address == own.address and own.port in (0, target.port)
+            return target.address == endpoint.address and endpoint.port in (0, target.port)
         # IPVS sends DR and TUN packets through `output`. Without that, only a server on this node can fit.
         if "first_output" not in request.places:
-            return "last_input" in request.places and self._host.is_local(own.address)
-        return target.address == (self._virtual if server.forwarding is Forwarding.DR else own).address
+            return "last_input" in request.places and self._host.is_local(endpoint.address)
+        return target.address == (self._virtual if server.forwarding is Forwarding.DR else endpoint).address
 
-    def _failure(self) -> Finding | None:
+    def _find_failure(self) -> Finding | None:
         """Return why the connection has failed, or None. Lesser findings are added to `_findings`."""
         connection = self._connection
         request = self._request
@@ -204,7 +204,7 @@ class TraceChecks:
         if not (connection.is_overdue or connection.is_complete):
             return None
         if lost is not None and _is_dropped_by_operator(lost):
-            return self._dropped(lost)
+            return self._explain_drop(lost)
         if lost is not None and lost.events[-1].table == LIMITS_TABLE:
             self._findings.append(self._beyond_limit(lost))
             return None  # the node does what its configuration asks for
@@ -212,7 +212,7 @@ class TraceChecks:
             return None  # the SYN proxy consumes the packets and sends its own, so traces prove nothing
         # A rule may have dropped the first SYN although a repetition has passed.
         first = connection.requests[0]
-        problem = self._dropped(first).problem if _is_dropped_by_operator(first) else None
+        problem = self._explain_drop(first).problem if _is_dropped_by_operator(first) else None
         if problem:
             what = "the firewall drops the first attempt of clients, which delays them"
             self._findings.append(
@@ -220,20 +220,27 @@ class TraceChecks:
             )
         if not request.has_passed or not self._is_balanced:
             if not connection.is_complete:
-                return self._astray(request)
+                return self._explain_not_forwarded(request)
             what = "clients are served past the balancer"
             remedy = "remove the rule if it is not wanted"
             problem = Problem("diverted", what, str(self._service.key), self._describe(request), remedy)
             self._findings.append(failed(Step.TABLE, problem))
             return None
-        self._findings += [passed(Step.ROUTE, "a client's packet was sent on"), *self._source()]
+        self._findings += [
+            passed(Step.ROUTE, "a client's packet was sent on"),
+            *self._client_address_findings(),
+        ]
         if connection.is_complete:
-            return self._too_big() or self._stalled()
-        if connection.is_abandoned and connection.answers:
+            return self._explain_too_big() or self._explain_stall()
+        if connection.was_redispatched and connection.answers:
             return None  # the server is only slow, and the client has another by now
         answer = next(filter(connection.is_right_answer, connection.answers), None)
         if answer is None:
-            return self._astray(connection.answers[0]) if connection.answers else self._unanswered()
+            return (
+                self._explain_not_forwarded(connection.answers[0])
+                if connection.answers
+                else self._explain_no_answer()
+            )
         if any(trace.first.flags & RST for trace in connection.requests):
             return None  # a scanner, or a client that has given up
         if answer.first.flags & RST:
@@ -250,7 +257,7 @@ class TraceChecks:
         self._may_be_forged = True
         return self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy)
 
-    def _too_big(self) -> Finding | None:
+    def _explain_too_big(self) -> Finding | None:
         """Explain a segment that is sent again and again, although a router asks for smaller packets."""
         errors = self._connection.too_big()
         if len(errors) < transfer.MIN_ATTEMPTS:
@@ -280,13 +287,13 @@ class TraceChecks:
         remedy = icmp_accepting_command(table, event.chain, self._virtual.family)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
-    def _stalled(self) -> Finding | None:
+    def _explain_stall(self) -> Finding | None:
         """Explain a connection whose data is retransmitted again and again without an acknowledgement."""
         attempts = self._connection.unacknowledged()
         if len(attempts) < transfer.MIN_ATTEMPTS or not self._connection.is_overdue:
             return None
         trace = attempts[-1]
-        self._is_located = False
+        self._is_cause_known = False
         sender = "client" if trace in self._connection.requests else "server"
         what = f"the handshake completes, but the data of the {sender} is never acknowledged"
         evidence = (
@@ -298,47 +305,47 @@ class TraceChecks:
         )
         return self._failed(Step.MTU, "data_unacknowledged", what, evidence, remedy)
 
-    def _source(self) -> Iterator[Finding]:
+    def _client_address_findings(self) -> Iterator[Finding]:
         """Yield whether the server sees the client's address. FULLNAT hides it by design, and is skipped."""
         source = self._request.last.source.address
         if self._server is not None and self._server.forwarding is Forwarding.FNAT:
             return
-        if self._is_routed or source == self._client.address:
+        if self._is_direct_return or source == self._client.address:
             yield passed(Step.CLIENT_ADDRESS, "the servers see it as source address")
         else:
             yield hidden_clients(str(self._service.key), self._describe(self._request))
 
-    def _unanswered(self) -> Finding | None:
+    def _explain_no_answer(self) -> Finding | None:
         """Explain a request that was sent to a server, and for which no answer was traced."""
         request = self._request
         source = self._request.last.source.address
         is_fullnat = self._server is not None and self._server.forwarding is Forwarding.FNAT
         expected = self._service.local if is_fullnat and self._service.local else (self._client.address,)
-        is_source_right = self._is_routed or source in expected or self._host.is_local(source)
+        is_source_right = self._is_direct_return or source in expected or self._host.is_local(source)
         if not is_source_right:
-            finding = self._misdirected(request, Change.SNAT, Change.NOTRACK)
+            finding = self._explain_rewrite(request, Change.SNAT, Change.NOTRACK)
             if finding:
                 return finding
         if not self._connection.is_tcp:
             return None  # it may need no answer
         # If the packet took another route than this node's own packets, the routing policy is the cause.
-        taken = self._host.route(request.last.target.address, self._arrival(request))
-        own = self._host.route(request.last.target.address, None)
-        self._is_located = taken is not None and str(taken) != str(own)
+        taken_route = self._host.route(request.last.target.address, self._arrival(request))
+        usual_route = self._host.route(request.last.target.address, None)
+        self._is_cause_known = taken_route is not None and str(taken_route) != str(usual_route)
         what = "the requests leave this node, but " + (
-            "the handshake does not complete" if self._is_routed else "no answer comes back"
+            "the handshake does not complete" if self._is_direct_return else "no answer comes back"
         )
         remedy = "on the server: check the firewall, the listener and the route back"
-        self._may_be_forged = self._is_routed and not self._is_located
+        self._may_be_forged = self._is_direct_return and not self._is_cause_known
         if self._may_be_forged:
             remedy = f"unless {self._client.address} is forged, check the server's route back to it"
-        if self._is_located:
+        if self._is_cause_known:
             remedy = f"correct the routing policy: see `{self._route_command(request)}` and `ip rule`"
         return self._failed(Step.SERVER, "no_answer", what, self._describe(request), remedy)
 
     # ------------------------------------------------------------ packets that end on this node
 
-    def _dropped(self, trace: Trace) -> Finding:
+    def _explain_drop(self, trace: Trace) -> Finding:
         event = trace.events[-1]
         header = trace.last
         source = header.source
@@ -350,7 +357,9 @@ class TraceChecks:
         if trace in self._connection.answers:
             packet = replace(packet, source=source.address, source_port=source.port)
         table = Table(event.family, event.table)
-        what = f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._name(trace)}"
+        what = (
+            f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._packets_label(trace)}"
+        )
         evidence = f"{rule_name(table, event.chain, event.handle)}: {self._describe(trace)}"
         remedy = accepting_command(table, event.chain, packet)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
@@ -361,48 +370,48 @@ class TraceChecks:
         problem = Problem("limit_reached", what, str(self._service.key), self._describe(trace), remedy)
         return failed(Step.FIREWALL, problem, is_seen=True)
 
-    def _astray(self, trace: Trace) -> Finding:
+    def _explain_not_forwarded(self, trace: Trace) -> Finding:
         """Explain a packet that no rule of the operator has dropped, but that was not passed on correctly."""
-        if finding := self._misdirected(trace, Change.NOTRACK, Change.DNAT, Change.REWRITE):
+        if finding := self._explain_rewrite(trace, Change.NOTRACK, Change.DNAT, Change.REWRITE):
             return finding
-        if trace.has_left and (finding := self._misdirected(trace, Change.SNAT)):
+        if trace.has_left and (finding := self._explain_rewrite(trace, Change.SNAT)):
             return finding
         # The packet has vanished within prerouting, where conntrack drops it if its table is full.
         if trace.places[-1:] == ["first_prerouting"] and (full := full_conntrack()):
             return self._failed(Step.FORWARDING, *full)
         # The packet has passed prerouting and reached no further hook, so the routing has dropped it.
         if trace.places[-1:] == ["last_prerouting"]:
-            return self._unrouted(trace)
+            return self._explain_routing_failure(trace)
         # For a request, the probes may still find a better cause. For an answer they cannot, so this is
         # final.
-        self._is_located = trace in self._connection.answers
-        if self._is_located and (finding := self._misdirected(self._request, Change.NOTRACK)):
+        self._is_cause_known = trace in self._connection.answers
+        if self._is_cause_known and (finding := self._explain_rewrite(self._request, Change.NOTRACK)):
             return finding
-        what = f"{self._name(trace)} are not translated and passed on"
+        what = f"{self._packets_label(trace)} are not translated and passed on"
         remedy = "compare `keepalive-ctl table` with the configuration; list the rules of iptables-legacy"
         if any(server.uthreshold for server in self._service.vs.real_servers):
             remedy = f"see whether `keepalive-ctl status` names servers at their `uthreshold`; else {remedy}"
         return self._failed(Step.FORWARDING, "not_balanced", what, self._describe(trace), remedy)
 
-    def _misdirected(self, trace: Trace, *suspects: Change) -> Finding | None:
+    def _explain_rewrite(self, trace: Trace, *suspects: Change) -> Finding | None:
         """Return a finding if an operator's rule has changed the packet in one of the ways in `suspects`."""
         needs_tracking = not self._checks.has_ipvs or bool(self._service.local)
         for change, name in self._changes(trace):
             if change in suspects and (needs_tracking or change is not Change.NOTRACK):
                 kind, text = MISDIRECTED[change]
-                what = f"{text} {self._name(trace)}"
+                what = f"{text} {self._packets_label(trace)}"
                 remedy = f"remove {name}, or exempt the service from it"
                 return self._failed(Step.FIREWALL, kind, what, self._describe(trace), remedy)
         return None
 
-    def _unrouted(self, trace: Trace) -> Finding:
+    def _explain_routing_failure(self, trace: Trace) -> Finding:
         """Name the test of the kernel's routing that has failed."""
         source = trace.last.source.address
         target = trace.last.target.address
-        link = self._link(trace)
+        link = self._incoming_link(trace)
         family = trace.last.target.family
         step = Step.ROUTE
-        packets = self._name(trace)
+        packets = self._packets_label(trace)
         if target.is_loopback:
             kind = "loopback_server"
             what = f"the kernel does not route {packets} to a loopback address"
@@ -440,10 +449,10 @@ class TraceChecks:
         where = self._service.name_of(self._server) if self._server else str(self._service.key)
         return failed(step, Problem(kind, what, where, evidence, remedy, Severity.CRITICAL), is_seen=True)
 
-    def _name(self, trace: Trace) -> str:
+    def _packets_label(self, trace: Trace) -> str:
         return "the packets of clients" if trace in self._connection.requests else "the answers of the server"
 
-    def _link(self, trace: Trace) -> str:
+    def _incoming_link(self, trace: Trace) -> str:
         link = self._host.links.get(trace.incoming)
         return link.name if link else "lo"
 
@@ -456,7 +465,7 @@ class TraceChecks:
     def _route_command(self, trace: Trace) -> str:
         words = ["ip", "route", "get", str(trace.last.target.address)]
         if arrival := self._arrival(trace):
-            words += ["from", str(arrival.source), "iif", self._link(trace)]
+            words += ["from", str(arrival.source), "iif", self._incoming_link(trace)]
         return shlex.join([*words, "mark", str(trace.mark)] if trace.mark else words)
 
     def _changes(self, trace: Trace) -> Iterator[tuple[Change, str]]:
@@ -470,7 +479,7 @@ class TraceChecks:
 
     def _describe(self, trace: Trace) -> str:
         """Describe a packet's passage in words, as the evidence of a problem."""
-        parts = [f"{_ends_of(trace.first)} came in on {self._link(trace)}"]
+        parts = [f"{_ends_of(trace.first)} came in on {self._incoming_link(trace)}"]
         parts += [f"{name} {change.value}" for change, name in self._changes(trace)][:MAX_RULE_NAMES]
         if (trace.last.source, trace.last.target) != (trace.first.source, trace.first.target):
             parts.append(f"it became {_ends_of(trace.last)}")
@@ -478,7 +487,9 @@ class TraceChecks:
         side, _, hook = last_position.partition("_")
         if trace.has_left:
             route = self._host.route(trace.last.target.address, self._arrival(trace))
-            parts.append(f"it left by the route {route}" if route and not self._is_routed else "it left")
+            parts.append(
+                f"it left by the route {route}" if route and not self._is_direct_return else "it left"
+            )
         elif trace.has_passed:
             parts.append("it went to this node's own sockets")
         else:

@@ -42,8 +42,8 @@ class Connection:
     errors: list[IcmpError] = field(default_factory=list)  # the ICMP errors that quote its packets
     error_traces: list[Trace] = field(default_factory=list)  # of the ICMP errors between the same hosts
     # No packet was missed, but the watch ended before the time for an answer, and before the connection did.
-    is_latecomer: bool = False
-    is_abandoned: bool = False  # the client's next SYN went to another server
+    began_too_late: bool = False
+    was_redispatched: bool = False  # the client's next SYN went to another server
 
     @property
     def client(self) -> Endpoint:
@@ -95,8 +95,8 @@ class Connection:
         if not self.is_tcp:
             return self.is_complete
         # A FIN is acknowledged like one byte. So unless data of the server was traced, one byte is no proof.
-        least = 1 if transfer.has_data(self.answers) else 2
-        return transfer.acknowledged_bytes(self.requests) >= least
+        min_bytes = 1 if transfer.has_data(self.answers) else 2
+        return transfer.acknowledged_bytes(self.requests) >= min_bytes
 
     @property
     def has_data(self) -> bool:
@@ -111,8 +111,8 @@ class Connection:
     @property
     def is_waiting(self) -> bool:
         """Whether the handshake is complete, and the client was not seen to get what it has asked for."""
-        is_due = self.has_data and not self.has_answer and not self.is_one_way
-        return self.is_complete and (is_due or bool(self.too_big()))
+        expects_answer = self.has_data and not self.has_answer and not self.is_one_way
+        return self.is_complete and (expects_answer or bool(self.too_big()))
 
     @property
     def has_ended(self) -> bool:
@@ -160,55 +160,57 @@ def watch(
     """
     with contextlib.closing(tracer), contextlib.closing(ErrorListener()) as errors:
         end = time.monotonic() + wait
-        seen = list[Connection]()
+        watched = list[Connection]()
         window_end = math.inf
         while tracer.is_complete:
             now = time.monotonic()
-            if now >= end or (now >= window_end and not wants_more(seen)):
+            if now >= end or (now >= window_end and not wants_more(watched)):
                 break
             tracer.read(0.1)
             meanwhile()
-            seen = _with_errors(tracer.traces.all, services, errors)
-            if len({connection.service.key for connection in seen}) == len(services):
+            watched = _connections_with_errors(tracer.traces.all, services, errors)
+            if len({connection.service.key for connection in watched}) == len(services):
                 window_end = min(window_end, now + WINDOW)
         timeout += SYN_REPEAT_MARGIN
         end = time.monotonic() + timeout
-        while tracer.is_complete and not all(connection.is_settled for connection in seen):
-            is_repeating = any(1 < connection.attempts < transfer.MIN_ATTEMPTS for connection in seen)
+        while tracer.is_complete and not all(connection.is_settled for connection in watched):
+            is_repeating = any(1 < connection.attempts < transfer.MIN_ATTEMPTS for connection in watched)
             deadline = end + timeout if is_repeating else end
             if time.monotonic() >= deadline:
                 break
             tracer.read(0.1)
             meanwhile()
             # Connections that begin in this phase are cut off, so that they cannot prolong it.
-            seen = _with_errors(tracer.traces.all, services, errors)[: len(seen)]
+            watched = _connections_with_errors(tracer.traces.all, services, errors)[: len(watched)]
         tracer.finish()
-        seen = _with_errors(tracer.traces.all, services, errors)
-    for connection in seen:
+        watched = _connections_with_errors(tracer.traces.all, services, errors)
+    for connection in watched:
         began = next((trace.seen_at for trace in connection.requests if not is_held_back(trace)), math.inf)
         connection.is_overdue = tracer.is_complete and time.monotonic() - began >= timeout
-        connection.is_latecomer = (
+        connection.began_too_late = (
             tracer.is_complete and not connection.is_overdue and not connection.has_ended
         )
-    return seen
+    return watched
 
 
-def _with_errors(
+def _connections_with_errors(
     traces: Sequence[Trace], services: Sequence[Service], errors: ErrorListener
 ) -> list[Connection]:
     """Return the connections, each with the ICMP errors about its answers and its forwarded requests."""
     errors.read()
-    of_icmp = [trace for trace in traces if trace.first.protocol in (ICMP, ICMP6)]
-    seen = connections((trace for trace in traces if trace.first.protocol not in (ICMP, ICMP6)), services)
-    for connection in seen:
+    icmp_traces = [trace for trace in traces if trace.first.protocol in (ICMP, ICMP6)]
+    watched = connections((trace for trace in traces if trace.first.protocol not in (ICMP, ICMP6)), services)
+    for connection in watched:
         request = connection.requests[-1]
         connection.errors += errors.about(request.first.target, connection.client)
         connection.errors += errors.about(request.last.source, request.last.target)
         hosts = {(error.sender, error.receiver) for error in connection.errors}
         connection.error_traces = [
-            trace for trace in of_icmp if (trace.first.source.address, trace.first.target.address) in hosts
+            trace
+            for trace in icmp_traces
+            if (trace.first.source.address, trace.first.target.address) in hosts
         ]
-    return seen
+    return watched
 
 
 def is_held_back(trace: Trace) -> bool:
@@ -220,25 +222,27 @@ def is_held_back(trace: Trace) -> bool:
 def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Connection]:
     """Group the traces by connection. A client that is redispatched has one with each server."""
     attempts: list[Connection] = []
-    by_ends: dict[tuple[Endpoint, Endpoint], Connection] = {}
+    by_request: dict[tuple[Endpoint, Endpoint], Connection] = {}
     by_answer: dict[tuple[Endpoint | None, Endpoint], Connection] = {}
     for trace in traces:
         source = trace.first.source
         target = trace.first.target
         if trace.places == ["first_ingress"] and not trace.is_ended_by_rule:
             continue  # a bridge, a VLAN or a flowtable has taken it
-        connection = by_ends.get((source, target))
+        connection = by_request.get((source, target))
         if connection and _is_redispatched(trace, connection):
-            connection.is_abandoned = True
-            connection = by_ends[source, target] = Connection(connection.service, [trace])
+            connection.was_redispatched = True
+            connection = by_request[source, target] = Connection(connection.service, [trace])
             attempts.append(connection)
         elif connection:
             connection.requests.append(trace)
         elif connection := by_answer.get((source, target)) or by_answer.get((None, target)):
             connection.answers.append(trace)
             continue
-        elif service := next((candidate for candidate in services if _begins(trace, candidate)), None):
-            connection = by_ends[source, target] = Connection(service, [trace])
+        elif service := next(
+            (candidate for candidate in services if _can_open_connection(trace, candidate)), None
+        ):
+            connection = by_request[source, target] = Connection(service, [trace])
             attempts.append(connection)
         else:
             continue
@@ -256,7 +260,7 @@ def _is_redispatched(trace: Trace, connection: Connection) -> bool:
     )
 
 
-def _begins(trace: Trace, service: Service) -> bool:
+def _can_open_connection(trace: Trace, service: Service) -> bool:
     """Return whether a packet can be the first of a connection to the service."""
     key = service.key
     header = trace.first

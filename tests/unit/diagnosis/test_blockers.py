@@ -108,7 +108,7 @@ def test_ipvs_delivers_udp_by_nat_without_forwarding(dataplane, method, given_up
 def test_a_program_keeps_the_addresses_on_which_it_listens(protocol, address, port, given_up):
     listener = Listener(protocol, Endpoint(ip_address(address), port), 0)
     programs = frozenset(filter(may_serve_clients, [listener]))
-    conditions = Conditions(forwarding_off=frozenset(Family), programs=programs)
+    conditions = Conditions(forwarding_off=frozenset(Family), listeners=programs)
     config = loaded(service(f"{A} 80") + service(f"{B} 80")).config
     _, fitness = component._find_blockers(config, NO_MARKS, conditions, "nftables")
     assert list(map(str, fitness.blockers)) == given_up
@@ -199,13 +199,13 @@ async def test_a_repaired_setting_is_a_problem_until_it_is_corrected(config, kin
         ("0.0.0.0", "forwarding_off", False),
         ("::", "forwarding_off", False),
         (A, "forwarding_off", True),
-        ("0.0.0.0", "unrouted", False),
-        (A, "unrouted", False),
+        ("0.0.0.0", "lacking_default_route", False),
+        (A, "lacking_default_route", False),
     ],
 )
 def test_only_a_bound_program_with_a_route_keeps_an_address_of_bgp(bound_to, fault, is_kept):
     listener = Listener(Protocol.TCP, Endpoint(ip_address(bound_to), 10050), 0)
-    conditions = Conditions(programs=frozenset([listener]), **{fault: frozenset(Family)})
+    conditions = Conditions(listeners=frozenset([listener]), **{fault: frozenset(Family)})
     config = loaded(f"bgp_announcer {{\nprefix {A}/32\n}}\n" + service(f"{A} 80")).config
     problems, fitness = component._find_blockers(config, NO_MARKS, conditions, "nftables")
     assert list(map(str, fitness.blockers)) == ([] if is_kept else [A])

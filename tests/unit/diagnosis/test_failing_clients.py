@@ -11,7 +11,7 @@ from keepalive_py.diagnosis import real_server
 from keepalive_py.diagnosis.evidence import Evidence, weigh
 from keepalive_py.diagnosis.report import Outcome, Step, failed
 from keepalive_py.diagnosis.services import Server
-from keepalive_py.diagnosis.trace_checks import Sighting
+from keepalive_py.diagnosis.trace_checks import TraceResult
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.problem import Problem, Severity
 
@@ -30,21 +30,21 @@ WORKING, LOST = (Server(Endpoint(ip_address(f"10.3.0.{n}"), 80), Forwarding.NAT)
 )
 def test_a_dropped_connection_beside_one_that_works(client, server, fails):
     failure = failed(Step.FIREWALL, Problem("firewall_drop", "a rule drops the packet"))
-    dropped = Sighting(client, server, False, [], failure, is_located=True)
-    assert Evidence(sightings=[dropped]).fails(dropped)
-    assert Evidence(sightings=[dropped, Sighting(SERVED, WORKING, True, [])]).fails(dropped) == fails
+    dropped = TraceResult(client, server, False, [], failure, is_cause_known=True)
+    assert Evidence(traced=[dropped]).fails(dropped)
+    assert Evidence(traced=[dropped, TraceResult(SERVED, WORKING, True, [])]).fails(dropped) == fails
 
 
 def forged(client):
     failure = failed(Step.RETURN_PATH, Problem("answers_lost", "the client does not go on"))
-    return Sighting(client, WORKING, False, [], failure, is_located=True, may_be_forged=True)
+    return TraceResult(client, WORKING, False, [], failure, is_cause_known=True, may_be_forged=True)
 
 
 def test_a_syn_that_may_be_forged_counts_for_a_known_client_that_completes_nothing_now():
     lost = forged(SERVED)
-    assert not Evidence(sightings=[lost]).fails(lost)
-    assert Evidence(sightings=[lost], served={SERVED}).fails(lost)
-    assert not Evidence(sightings=[lost], served={SERVED}, new={(SERVED, LOST)}).fails(lost)
+    assert not Evidence(traced=[lost]).fails(lost)
+    assert Evidence(traced=[lost], served={SERVED}).fails(lost)
+    assert not Evidence(traced=[lost], served={SERVED}, new={(SERVED, LOST)}).fails(lost)
 
 
 @pytest.mark.parametrize(("new", "outcome"), [((), Outcome.CRITICAL), ({(SERVED, WORKING)}, Outcome.WARNING)])
