@@ -12,7 +12,8 @@
 | `path_checks`, `mtu`, `owners` | what the answers of real servers and other hosts show |
 | `suspects`, `evidence` | what may be wrong if no client comes; which findings the clients confirm |
 | `host`, `firewall` | reading settings; what the rules do with a packet |
-| `prober` | probes along the path of a forwarding method |
+| `prober`, `socket_filters` | probes along the path of a forwarding method; what packet sockets receive |
+| `connection_history` | the completed and the stuck handshakes of one run of the doctor |
 
 A probe is a packet that the doctor sends; it is no health check. A finding is the result of one step of a
 connection's path. A sample is the first entries of the kernel's table of connections.

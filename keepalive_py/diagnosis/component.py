@@ -16,10 +16,10 @@ import errno
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from ipaddress import ip_address
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
 
 from keepalive_py.component import Component
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -87,6 +87,12 @@ MAX_SERVERS = 32
 # The key in `_batch_problems` of the problems that were found before the last reload.
 BEFORE_RELOAD: Final = -1
 MAX_NAMED: Final = 3  # servers in the text of a problem
+NO_FAULT: Final = Conditions()
+
+
+class _ForwardingFaults(NamedTuple):
+    drop_counts: dict[Family, int]  # the kernel's dropped packets, for each family whose forwarding is off
+    lacking_default_route: frozenset[Family]  # empty without `require_default_route`
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,6 +284,31 @@ class Diagnosis(Component):
     async def _watch_forwarding(self) -> float:
         """Update the blockers. The cost is given as 0, so that the pause never grows: the other nodes depend
         on this node giving up its addresses quickly."""
+        conditions = await self._read_conditions()
+        before = self._conditions
+        config = self._config
+        if conditions == before and config is self._evaluated_config:
+            return 0.0
+        problems = list[Problem]()
+        fitness = Fitness()
+        if conditions != NO_FAULT:
+            marks = self._source.fwmarks()
+            (problems, fitness), _ = await self._in_thread(
+                lambda: _find_blockers(config, marks, conditions, self._dataplane.name)
+            )
+        problems += map(blockers.route_problem, conditions.lacking_default_route)
+        if self._fallback_reason:
+            problems.append(_no_dataplane_problem(self._fallback_reason))
+        is_forwarding_back = before is not None and before.forwarding_off - conditions.forwarding_off
+        if is_forwarding_back and conditions.refusals:
+            self._writer.schedule_read()  # retries the refused local addresses
+        self._conditions = conditions
+        self._evaluated_config = config
+        self._set_problems("forwarding", problems)
+        self._node.set_fitness(fitness)
+        return 0.0
+
+    async def _read_conditions(self) -> Conditions:
         drop_counts: dict[Family, int] = {}
         lacking_default_route = frozenset[Family]()
         if self._translated_families:
@@ -298,49 +329,18 @@ class Diagnosis(Component):
             used_locally=self._used_locally if forwarding_off else frozenset(),
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
         )
-        if conditions != Conditions():  # something is wrong
+        if conditions != NO_FAULT:
             listeners, _ = await self._in_thread(local_programs)
             conditions = replace(conditions, listeners=listeners)
-        before = self._conditions
-        config = self._config
-        if conditions == before and config is self._evaluated_config:
-            return 0.0
-        problems = list[Problem]()
-        fitness = Fitness()
-        if conditions != Conditions():
-            marks = self._source.fwmarks()
-            (problems, fitness), _ = await self._in_thread(
-                lambda: _find_blockers(config, marks, conditions, self._dataplane.name)
-            )
-        problems += map(blockers.route_problem, lacking_default_route)
-        if self._fallback_reason:
-            what = "no traffic is balanced"
-            remedy = "load the module ip_vs or nf_tables, and restart the daemon"
-            if os.strerror(errno.EPERM) in self._fallback_reason:
-                remedy = "give the daemon CAP_NET_ADMIN, and restart it"
-            problems.append(
-                Problem("no_dataplane", what, "", self._fallback_reason, remedy, Severity.CRITICAL)
-            )
-        if before is not None and before.forwarding_off - forwarding_off and conditions.refusals:
-            self._writer.schedule_read()  # forwarding is on again, so retry the refused local addresses
-        self._conditions = conditions
-        self._evaluated_config = config
-        self._set_problems("forwarding", problems)
-        self._node.set_fitness(fitness)
-        return 0.0
+        return conditions
 
-    def _read_forwarding(self) -> tuple[dict[Family, int], frozenset[Family]]:
-        """Return two things about the address families that need forwarding.
-
-        The first is the kernel's count of dropped packets, for each family whose forwarding is off. The
-        second is the families that lack the default route of `require_default_route`.
-        """
+    def _read_forwarding(self) -> _ForwardingFaults:
         families = self._translated_families
         drop_counts = {
             family: unforwarded_packets(family) for family in families if is_forwarding_off(family)
         }
         needs_route = self._config.global_defs.require_default_route
-        return drop_counts, without_default_route(families) if needs_route else frozenset()
+        return _ForwardingFaults(drop_counts, without_default_route(families) if needs_route else frozenset())
 
     async def _watch_dpvs(self) -> float:
         assert self._dpvs is not None
@@ -391,14 +391,7 @@ class Diagnosis(Component):
         (owners, results), cost = await self._in_thread(sample)
         self._count_handshakes(results, owned)
         await self._watch_refusals(table, owned)
-        stuck: dict[tuple[bytes, int], list[Session]] = {}
-        for session in self._tracker.stuck:
-            stuck.setdefault((session.virtual, session.virtual_port), []).append(session)
-        problems = (
-            _half_open_problem(_tcp_key(address, port), sessions)
-            for (address, port), sessions in stuck.items()
-            if len(sessions) >= MIN_STUCK and owners.find(sessions[0])
-        )
+        problems = _half_open_problems(self._tracker.stuck, owners)
         self._set_problems("connections", merged((*problems, *self._refusals.problems())))
         return cost
 
@@ -436,12 +429,7 @@ class Diagnosis(Component):
             if self._served is not None:
                 self._served.update(sample, time.monotonic())
             if sample and self._conditions is not None and self._conditions.forwarding_off:
-                with contextlib.closing(Host()) as host:
-                    self._used_locally |= {
-                        _tcp_key(sampled.virtual, sampled.virtual_port)
-                        for sampled in sample
-                        if sampled.state not in UNPROVEN and ip_address(sampled.client) in host.own_addresses
-                    }
+                self._used_locally |= _services_with_local_clients(sample)
         self._sampled_fingerprint = fingerprint
         return results
 
@@ -513,6 +501,32 @@ def _gets_clients(table: Table, members: Iterable[Member]) -> bool:
 def _tcp_key(address: bytes, port: int) -> ServiceKey:
     endpoint = Endpoint(ip_address(address), port)
     return ServiceKey(endpoint.family, Protocol.TCP, endpoint)
+
+
+def _services_with_local_clients(sample: Iterable[Session]) -> set[ServiceKey]:
+    with contextlib.closing(Host()) as host:
+        return {
+            _tcp_key(session.virtual, session.virtual_port)
+            for session in sample
+            if session.state not in UNPROVEN and ip_address(session.client) in host.own_addresses
+        }
+
+
+def _no_dataplane_problem(reason: str) -> Problem:
+    if os.strerror(errno.EPERM) in reason:
+        remedy = "give the daemon CAP_NET_ADMIN, and restart it"
+    else:
+        remedy = "load the module ip_vs or nf_tables, and restart the daemon"
+    return Problem("no_dataplane", "no traffic is balanced", "", reason, remedy, Severity.CRITICAL)
+
+
+def _half_open_problems(stuck: Iterable[Session], owners: Owners) -> Iterator[Problem]:
+    by_service: dict[tuple[bytes, int], list[Session]] = {}
+    for session in stuck:
+        by_service.setdefault((session.virtual, session.virtual_port), []).append(session)
+    for (address, port), sessions in by_service.items():
+        if len(sessions) >= MIN_STUCK and owners.find(sessions[0]):
+            yield _half_open_problem(_tcp_key(address, port), sessions)
 
 
 def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:

@@ -11,6 +11,7 @@ import contextlib
 import sys
 from collections.abc import Iterator
 from itertools import islice
+from typing import NamedTuple
 
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.diagnosis.firewall import Hook, Packet, chains_at
@@ -24,13 +25,19 @@ from keepalive_py.net import NFTABLES, Family
 from keepalive_py.problem import Problem
 
 
+class _ReachableRule(NamedTuple):
+    base: BaseChain
+    chain: str  # the base chain, or one that it jumps to
+    rule: Rule
+
+
 class DefeatedRules:
     """Searches the firewall for rules that this node's dataplane defeats. The methods block."""
 
     def __init__(self, checks: NodeChecks, access_policies: Policies) -> None:
         self._checks = checks
         self._filters = InputFilters(checks, access_policies)
-        self._rules: dict[tuple[Hook, Family], list[tuple[BaseChain, str, Rule]]] = {}
+        self._rules: dict[tuple[Hook, Family], list[_ReachableRule]] = {}
 
     def problems(self, service: Service) -> list[Problem]:
         """Return the problems of a service. Plain IPVS, whose packets pass `input`, has none."""
@@ -44,13 +51,13 @@ class DefeatedRules:
             problems += islice(find(service), 1)
         return problems
 
-    def _rules_at(self, hook: Hook, family: Family) -> list[tuple[BaseChain, str, Rule]]:
-        """Return the rules that a packet can reach at a hook, as (base chain, chain's name, rule)."""
+    def _rules_at(self, hook: Hook, family: Family) -> list[_ReachableRule]:
+        """Return the rules that a packet can reach at a hook."""
         if (hook, family) not in self._rules:
             ruleset = self._checks.ruleset
-            rules: list[tuple[BaseChain, str, Rule]] = []
+            rules: list[_ReachableRule] = []
             for base in chains_at(ruleset, hook, Packet(family=family)):
-                rules += ((base, chain, rule) for chain, rule in ruleset.reached(base))
+                rules += (_ReachableRule(base, chain, rule) for chain, rule in ruleset.reached(base))
             self._rules[hook, family] = rules
         return self._rules[hook, family]
 
@@ -76,15 +83,17 @@ class DefeatedRules:
                         "remove the rule, and add a virtual_server for the address and port that it matches",
                     )
 
+    def _runs_after_dataplane(self, prerouting: BaseChain) -> bool:
+        if prerouting.is_nat and not self._checks.has_fullnat_patches:
+            return False
+        return prerouting.priority > self._checks.priority
+
     def _late_mark_problems(self, service: Service) -> Iterator[Problem]:
         """Find rules that set the service's firewall mark only after the dataplane has seen the packet."""
         mark = service.key.fwmark.to_bytes(4, sys.byteorder)
         for hook in (Hook.PREROUTING, Hook.INPUT):
             for base, chain, rule in self._rules_at(hook, service.key.family):
-                is_late = hook is Hook.INPUT or (
-                    base.priority > self._checks.priority
-                    and (self._checks.has_fullnat_patches or not base.is_nat)
-                )
+                is_late = hook is Hook.INPUT or self._runs_after_dataplane(base)
                 if is_late and change_of(rule) is Change.MARK and sets_value(rule, mark):
                     yield Problem(
                         "mark_too_late",

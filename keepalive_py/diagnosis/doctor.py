@@ -5,7 +5,7 @@ For each service, `Doctor.examine` collects findings from four sources:
 1. the configuration, the table and the kernel's settings (`node_checks`);
 2. the traced packets of real clients, each connection summed up as a `TraceResult` (`watch`, `trace_checks`);
 3. probes to the real servers (`path_checks`);
-4. samples of the kernel's connections, which show completed and stuck handshakes (`half_open`).
+4. samples of the kernel's connections, which show completed and stuck handshakes (`connection_history`).
 
 `evidence.weigh` then decides from what clients were seen to do which findings are critical.
 """
@@ -15,10 +15,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
-from itertools import islice
 from typing import Any, Final
 
 from keepalive_py.config.blocks.toa import Toa
@@ -34,19 +33,15 @@ from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.diagnosis import blockers, mtu
 from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_server_at
+from keepalive_py.diagnosis.connection_history import TRACKED_CONNECTIONS, ConnectionHistory
 from keepalive_py.diagnosis.coverage import Coverage
 from keepalive_py.diagnosis.differences import DefeatedRules
 from keepalive_py.diagnosis.evidence import Evidence, weigh
-from keepalive_py.diagnosis.expired_syns import ExpiredSyns
 from keepalive_py.diagnosis.half_open import (
     HALF_OPEN,
     MIN_STUCK,
-    SAMPLE_SIZE,
     UNPROVEN,
-    HalfOpenTracker,
-    connection_of,
     read_sample,
-    target_of,
 )
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.host import local_programs, rp_filter_drops
@@ -68,22 +63,19 @@ from keepalive_py.diagnosis.trace_checks import (
 )
 from keepalive_py.diagnosis.watch import Connection, watch
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.kernel.listeners import Listener
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_tracer import Tracer
 from keepalive_py.net import DPVS, IPVS, KERNEL_DATAPLANES, NFTABLES, Address, Endpoint, Family
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
-from keepalive_py.sessions.kernel import CONNECTIONS
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Owners
 
 MAX_PROBED: Final = 128  # real servers of one run
 MAX_WATCHED: Final = 16  # services of one run
-TRACKED_CONNECTIONS: Final = "net/netfilter/nf_conntrack_count"
 SAMPLE_GAP: Final = 1.0  # s after which a handshake counts as stuck
-LOOK_UP_INTERVAL: Final = 0.1  # s between samples that look for the server of a watched client
-SAMPLE_INTERVAL: Final = 2.0  # s while it watches; less than a closed connection lasts
 ONLY_HANDSHAKES: Final = (
     "handshakes complete, but no client was seen to get an answer; --timeout waits longer"
 )
@@ -143,21 +135,7 @@ class Doctor:
         self._table: Table | None = None  # None if it cannot be read
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
-        # What the samples of the kernel's connections have shown. The keys are those of `connection_of`.
-        #
-        # `_earlier` has the connections that existed before this run. It is None if they do not fit into one
-        # sample, and then no connection can be recognized as new.
-        self._earlier: set[object] | None = None
-        self._tracker = HalfOpenTracker()
-        self._sampled_at = 0.0
-        self._expired_syns = ExpiredSyns()
-        self._completed: dict[object, Session] = {}  # seen in this run, or by the daemon
-        self._new: dict[object, Session] = {}  # the completed connections that began during this run
-        self._stuck: list[Session] = []
-        self._unordered: set[object] = set()  # half-open connections whose start time is unknown
-        # The cache of `_listed_server`, by the client's address and port.
-        self._listed: dict[tuple[bytes, int], Session] = {}
-        self._listed_at = 0.0
+        self._history = ConnectionHistory(self._sample)
         # For each service, the finding about its servers that no watched client has tried.
         self._coverage_findings: dict[ServiceKey, Finding] = {}
 
@@ -251,14 +229,11 @@ class Doctor:
 
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
         """Watch clients, examine the node, probe the servers, and weigh all of that."""
-        # If the connections cannot be read, `_observe` below reports that.
+        # If the connections cannot be read, the next sample reports that.
         with contextlib.suppress(KeepaliveError, OSError):
-            if self._table and _fits_in_sample(self._dataplane):
-                self._earlier = {
-                    connection_of(session) for session in read_sample(self._dataplane, copies_too=True)
-                }
-        baseline = self._observe(is_baseline=True)
-        self._unordered = {connection_of(session) for session in baseline if session.state in HALF_OPEN}
+            if self._table:
+                self._history.record_preexisting(self._dataplane)
+        self._history.take_baseline()
         traced = self._watch(checks, examined)
         paths = self._examine_node(checks, examined)
         sample = self._probe(checks, examined, paths, traced)
@@ -297,65 +272,35 @@ class Doctor:
     ) -> None:
         """Collect for each service the evidence of its clients, and revise its findings by that."""
         programs = local_programs()
-        by_address = _by_address([*sample, *self._completed.values()])
+        by_address = _by_address([*sample, *self._history.completed.values()])
         # If another NAT rule has changed a connection's source, only conntrack shows that, and not IPVS. The
         # sample of the nftables dataplane is read from conntrack.
         is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
         tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
         defeated_rules = DefeatedRules(checks, self._access_policies)
-        # A half-open connection counts against its server only if the server has completed no later one. If
-        # its start time is unknown, any completed connection of that server may be later, so it is left out.
-        working = set(map(target_of, self._completed.values()))
-        half_open = [
-            session
-            for session in self._stuck
-            if connection_of(session) not in self._unordered or target_of(session) not in working
-        ]
+        half_open = self._history.certainly_stuck()
         for service, report in examined:
-            address = service.address
-            packed = address.packed if address else None
+            packed = service.address.packed if service.address else None
             seen = traced.get(service.key, [])
             denied = self._denied_clients(service, seen)
             # A client that an access list denies is meant to fail, and says nothing about the service.
             seen = [result for result in seen if result.client not in denied or result.is_complete]
-
-            proven = [session for session in by_address.get(packed, []) if session.state not in UNPROVEN]
-            served = {client for client, _ in self._clients_of(service, proven)}
-            stuck = self._clients_of(service, half_open)
-            new = set(self._clients_of(service, self._new.values()))
-            if self._client:
-                new = {(client, server) for client, server in new if client == self._client}
+            if may_answer_late(service, self._config.global_defs.expected_problems):
+                seen = [result._replace(is_waiting=False) for result in seen]
+            evidence = self._evidence(service, seen, by_address.get(packed, []), half_open)
 
             if not seen:
                 # If the rules cannot be read, `NodeChecks` has reported that at its firewall step.
                 with contextlib.suppress(KeepaliveError, OSError):
                     translations = self._sessions_of(service, tracked.get(packed, []))
-                    report.findings += suspects(checks, service, translations, has_served=bool(served))
-            if may_answer_late(service, self._config.global_defs.expected_problems):
-                seen = [result._replace(is_waiting=False) for result in seen]
-            _set_client_flags(report, seen, has_handshakes=bool(new) and not self._client)
+                    report.findings += suspects(
+                        checks, service, translations, has_served=bool(evidence.served)
+                    )
+            _set_client_flags(report, seen, has_handshakes=bool(evidence.new) and not self._client)
+            may_be_unused = _may_lack_remote_clients(checks, service, evidence.served, programs)
+            report.findings = weigh(service, report.findings, replace(evidence, may_be_unused=may_be_unused))
 
-            # The service may have no remote clients here: another node has its address, or a local program
-            # listens on that address and may be all that clients want.
-            is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
-            is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
-            evidence = Evidence(
-                traced=seen,
-                served=served,
-                stuck=stuck if len(stuck) >= MIN_STUCK else (),
-                is_client_named=self._client is not None,
-                new=new,
-                may_be_unused=all(map(checks.host.is_local, served)) if served else is_idle,
-            )
-            report.findings = weigh(service, report.findings, evidence)
-
-            if unseen := self._coverage_findings.get(service.key):
-                report.findings.append(unseen)
-                report.gap = unseen.note if unseen.outcome is Outcome.UNTESTED else ""
-            if report.is_waiting:
-                advice = advice_for_late_answers(service)
-                report.findings.append(untested(Step.SERVER, f"{ONLY_HANDSHAKES}; {advice}"))
-                report.findings.append(untested(Step.RETURN_PATH, ONLY_HANDSHAKES))
+            self._add_unobserved_steps(service, report)
             report.findings += [
                 failed(Step.FIREWALL, problem) for problem in defeated_rules.problems(service)
             ]
@@ -363,6 +308,37 @@ class Doctor:
             if denied and not report.is_seen:
                 client, why = next(iter(denied.items()))
                 report.findings.append(self._denied_finding(service, client, why))
+
+    def _evidence(
+        self,
+        service: Service,
+        traced: Sequence[TraceResult],
+        sessions: Iterable[Session],
+        half_open: Iterable[Session],
+    ) -> Evidence:
+        proven = [session for session in sessions if session.state not in UNPROVEN]
+        served = {client for client, _ in self._clients_of(service, proven)}
+        stuck = self._clients_of(service, half_open)
+        new = set(self._clients_of(service, self._history.new.values()))
+        if self._client:
+            new = {(client, server) for client, server in new if client == self._client}
+        return Evidence(
+            traced=traced,
+            served=served,
+            stuck=stuck if len(stuck) >= MIN_STUCK else (),
+            is_client_named=self._client is not None,
+            new=new,
+        )
+
+    def _add_unobserved_steps(self, service: Service, report: Report) -> None:
+        """Report the servers that no client has tried, and that clients still wait for an answer."""
+        if coverage := self._coverage_findings.get(service.key):
+            report.findings.append(coverage)
+            report.gap = coverage.note if coverage.outcome is Outcome.UNTESTED else ""
+        if report.is_waiting:
+            advice = advice_for_late_answers(service)
+            report.findings.append(untested(Step.SERVER, f"{ONLY_HANDSHAKES}; {advice}"))
+            report.findings.append(untested(Step.RETURN_PATH, ONLY_HANDSHAKES))
 
     def _denied_clients(self, service: Service, seen: Sequence[TraceResult]) -> dict[Address, str]:
         """Return the watched clients that an access list denies, each with the reason."""
@@ -430,9 +406,8 @@ class Doctor:
         def wants_more(seen: Sequence[Connection]) -> bool:
             return any(coverage.wants_more(seen) for coverage in coverages.values())
 
-        seen = watch(tracer, services, self._wait, self._timeout, self._observe_if_due, wants_more)
-        # Let `_listed_server` take a new sample at once, because the last one may lack the last clients.
-        self._listed_at = 0.0
+        seen = watch(tracer, services, self._wait, self._timeout, self._history.observe_if_due, wants_more)
+        self._history.reset_look_up_interval()  # the last sample may lack the last clients
         for key, coverage in coverages.items():
             if finding := coverage.finding(seen):
                 self._coverage_findings[key] = finding
@@ -443,14 +418,8 @@ class Doctor:
 
         Return None if the client is not found, or if the kernel has more connections than fit into a sample.
         """
-        end = (client.address.packed, client.port)
-        is_due = time.monotonic() >= self._listed_at + LOOK_UP_INTERVAL
-        if end not in self._listed and self._earlier is not None and is_due:
-            self._listed.update(
-                ((session.client, session.client_port), session) for session in self._sample()
-            )
-            self._listed_at = time.monotonic()
-        sessions = [self._listed[end]] if end in self._listed else []
+        session = self._history.session_of(client)
+        sessions = [] if session is None else [session]
         return next((server for _, server in self._sessions_of(service, sessions)), None)
 
     def _forwarding_finding(
@@ -460,12 +429,8 @@ class Doctor:
             is_certain = blockers.clients_certainly_fail(service, conditions, cut_off)
             return failed(Step.FORWARDING, blockers.forwarding_problem(service, is_certain=is_certain))
         is_installed = checks.has_ipvs and service.table_key in (self._table or {})
-        if (
-            is_installed
-            and service.local
-            and Forwarding.FNAT in conditions.routed_methods
-            and read_sysctl(CONNTRACK) == "0"
-        ):
+        needs_conntrack = service.local and Forwarding.FNAT in conditions.routed_methods
+        if is_installed and needs_conntrack and read_sysctl(CONNTRACK) == "0":
             what = "FULLNAT cannot set the source address"
             setting = "net.ipv4.vs.conntrack"
             problem = Problem(
@@ -535,8 +500,7 @@ class Doctor:
         traced: Mapping[ServiceKey, Sequence[TraceResult]],
     ) -> list[Session]:
         """Probe the servers and add the findings. Return the last sample of the kernel's connections."""
-        paths = [path for service_paths in paths_by_service for path in service_paths]
-        first = self._observe()
+        first = self._history.observe()
         try:
             prober = Prober()
         except OSError as error:
@@ -546,23 +510,8 @@ class Doctor:
             self._ask_daemon()
             return first
         with contextlib.closing(prober):
-            began = time.monotonic()
-            probed = (service_paths[0].service for service_paths in paths_by_service if service_paths)
-            asked: list[WhoHas] = []
-            for service in probed:
-                asked += questions(checks.host, service)
-            prober.run((path.direct for path in paths), self._timeout, asked)
-            neighbours = checks.host.neighbours()
-            for path in paths:
-                path.plan(prober, neighbours)
-            prober.run((probe for path in paths for probe in path.probes), self._timeout)
-            has_tunnels = any(path.method is Forwarding.TUN for path in paths)
-            # Wait before the second sample, so that it can tell stuck handshakes from new ones. For tunnels,
-            # the prober meanwhile notices clients that ignore the MTU.
-            if any(has_tunnels or session.state in HALF_OPEN for session in first):
-                prober.listen(began + SAMPLE_GAP - time.monotonic())
-        last = self._observe()
-        self._stuck = self._tracker.stuck
+            neighbours = self._send_probes(checks, prober, paths_by_service, first)
+        last = self._history.take_last_sample()
         self._ask_daemon()
         for (service, report), service_paths in zip(examined, paths_by_service, strict=True):
             if service_paths:
@@ -576,51 +525,38 @@ class Doctor:
                 )
         return last
 
+    def _send_probes(
+        self,
+        checks: NodeChecks,
+        prober: Prober,
+        paths_by_service: Sequence[list[Path]],
+        sample: Sequence[Session],
+    ) -> Mapping[tuple[int, Address], bytes]:
+        """Send the direct probes, and then those along each path. Return the kernel's neighbour table."""
+        paths = [path for service_paths in paths_by_service for path in service_paths]
+        began = time.monotonic()
+        arp_requests: list[WhoHas] = []
+        for service_paths in paths_by_service:
+            if service_paths:
+                arp_requests += questions(checks.host, service_paths[0].service)
+        prober.run((path.direct for path in paths), self._timeout, arp_requests)
+        neighbours = checks.host.neighbours()
+        for path in paths:
+            path.plan(prober, neighbours)
+        prober.run((probe for path in paths for probe in path.probes), self._timeout)
+        has_tunnels = any(path.method is Forwarding.TUN for path in paths)
+        # Wait before the next sample, so that it can tell stuck handshakes from new ones. For tunnels, the
+        # prober meanwhile notices clients that ignore the MTU.
+        if any(has_tunnels or session.state in HALF_OPEN for session in sample):
+            prober.listen(began + SAMPLE_GAP - time.monotonic())
+        return neighbours
+
     # ------------------------------------------------------------ the connections
 
-    def _observe(self, *, is_baseline: bool = False) -> list[Session]:
-        """Return a sample of the kernel's connections, and record its completed and half-open ones."""
-        sample = self._sample()
-        self._sampled_at = time.monotonic()
-        self._tracker.update(self._expired_syns.add_to(sample, self._sampled_at), is_baseline=is_baseline)
-        completed = [session for session in sample if session.state not in UNPROVEN]
-        if self._earlier is not None:  # an older connection says nothing about the rules and routes of now
-            self._new.update(
-                (connection_of(session), session)
-                for session in completed
-                if connection_of(session) not in self._earlier
-            )
-        self._completed.update((connection_of(session), session) for session in completed)
-        return sample
-
-    def _observe_if_due(self) -> None:
-        if self._earlier is not None and time.monotonic() >= self._sampled_at + SAMPLE_INTERVAL:
-            self._observe()
-
     def _ask_daemon(self) -> None:
-        """Merge the daemon's record of handshakes into this run's.
-
-        Only the daemon knows which clients were served before this run, and in which order connections began.
-        A half-open connection is *overtaken*, and no longer counts as stuck, if its server has completed a
-        later one.
-        """
         reply = self._daemon.handshakes() if self._daemon else None
         if reply:
-            known = Handshakes.from_json(reply)
-            overtaken = {connection_of(session) for session in known.overtaken}
-            self._completed.update((connection_of(session), session) for session in known.completed)
-            self._stuck = [session for session in self._stuck if connection_of(session) not in overtaken]
-            self._unordered -= {connection_of(session) for session in known.stuck}
-            self._stuck += self._expired_before_this_run(known.stuck)
-
-    def _expired_before_this_run(self, stuck: Iterable[Session]) -> list[Session]:
-        """Return the unanswered SYNs that only the daemon remembers, unless their servers work by now."""
-        seen = {*map(connection_of, self._stuck), *self._completed}
-        working = set(map(target_of, self._new.values()))
-        unseen = [session for session in stuck if connection_of(session) not in seen]
-        return [
-            session for session in unseen if session.state == "SYN_SENT" and target_of(session) not in working
-        ]
+            self._history.merge(Handshakes.from_json(reply))
 
     def _sessions_of(self, service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
         """Yield the connections of a service, each with its server."""
@@ -649,12 +585,12 @@ class Doctor:
         silent = {result.server for result in seen if result.kind == "no_answer"}
         # So few stuck connections may be stray packets. They do not count against a server that has served
         # clients.
-        is_stray = len(list(self._sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
+        is_stray = len(list(self._sessions_of(paths[0].service, self._history.stuck))) < MIN_STUCK
         for path in paths:
             one_server = replace(path.service, servers=(path.server,))
-            has_served = any(self._sessions_of(one_server, self._completed.values()))
-            has_new = any(self._sessions_of(one_server, self._new.values()))
-            stuck = [session for session, _ in self._sessions_of(one_server, self._stuck)]
+            has_served = any(self._sessions_of(one_server, self._history.completed.values()))
+            has_new = any(self._sessions_of(one_server, self._history.new.values()))
+            stuck = [session for session, _ in self._sessions_of(one_server, self._history.stuck)]
             if is_stray and has_served:
                 stuck = []
             is_answering = has_answers and path.server not in silent
@@ -687,11 +623,15 @@ def _set_client_flags(report: Report, seen: Sequence[TraceResult], *, has_handsh
     report.is_seen = (has_handshakes or bool(complete)) and not report.is_waiting
 
 
-def _fits_in_sample(dataplane: str) -> bool:
-    if dataplane != IPVS:
-        return int(read_sysctl(TRACKED_CONNECTIONS) or 0) < SAMPLE_SIZE
-    with (thread_net() / CONNECTIONS).open() as lines:
-        return next(islice(lines, SAMPLE_SIZE, None), None) is None
+def _may_lack_remote_clients(
+    checks: NodeChecks, service: Service, served: Collection[Address], programs: Iterable[Listener]
+) -> bool:
+    address = service.address
+    is_on_other_node = address and address in checks.managed and not checks.host.is_local(address)
+    if served:
+        return all(map(checks.host.is_local, served))
+    # A local program that listens on the address may be all that clients want.
+    return bool(is_on_other_node) or blockers.is_shared(service, programs)
 
 
 def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:

@@ -20,7 +20,7 @@ one connection of a real client. The rules:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.report import Finding, Outcome, Step, failed
@@ -70,7 +70,6 @@ class Evidence:
         if not result.has_handshake:
             working.update(self.new)
         clients = {client for client, _ in working}
-        # An abandoned connection is one whose client was redispatched to another server.
         if result.was_redispatched and not self._has_failed_repeatedly(result, working):
             return False  # the network may have lost this one SYN
         if result.may_be_forged:
@@ -97,77 +96,107 @@ def _got_further(other: TraceResult, failing: TraceResult) -> bool:
     return other.is_complete and (other.has_answer or not failing.has_handshake)
 
 
+class _Locations(NamedTuple):
+    """Servers, or the service as a whole, spelled as in `Problem.where`."""
+
+    failing: set[str]  # clients fail there
+    working: set[str]  # clients get through, and no traced one fails
+    answering: set[str]  # their answers were seen to leave this node
+
+
 def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> list[Finding]:
-    """Return the inferred findings that are not refuted, and those of the traces, with their severity.
+    """Return the inferred findings that are not refuted, and those of the traces, with their severity."""
+    failures = [result for result in evidence.traced if evidence.fails(result)]
+    locations = _traced_locations(service, evidence.traced, failures)
+    locations.failing.update(_stuck_locations(service, inferred, evidence, locations))
+    findings = [finding for finding in inferred if not _is_refuted(finding, locations)]
+    if _certainly_forwards_nothing(findings, evidence):
+        locations.failing.add(str(service.key))
 
-    The sets in this function hold locations as problems spell them: a server, or the service as a whole.
-    """
+    if any(result.is_cause_known for result in failures):
+        # A trace shows the cause, so the inferred findings have nothing left to explain.
+        findings = list(_without_superseded(findings, failures))
+        unexplained = set()
+    else:
+        unexplained = locations.failing
+    findings = list(_rate_as_causes(service, findings, unexplained))
+    findings = list(_demote_consequences(findings))
+    return _add_traced_findings(findings, evidence.traced, failures)
 
-    def name(server: Server | None) -> str:
-        return str(service.key) if server is None else service.name_of(server)
 
-    traced = evidence.traced
-    failures = [result for result in traced if evidence.fails(result)]
-    complete = [result for result in traced if result.is_complete]
+def _location(service: Service, server: Server | None) -> str:
+    return str(service.key) if server is None else service.name_of(server)
 
-    # Where clients fail, where they get through, and whose answers were seen to leave this node.
-    failing = {name(result.server) for result in failures}
-    working = {name(result.server) for result in complete}
+
+def _traced_locations(
+    service: Service, traced: Sequence[TraceResult], failures: Sequence[TraceResult]
+) -> _Locations:
+    failing = {_location(service, result.server) for result in failures}
+    complete = {_location(service, result.server) for result in traced if result.is_complete}
     if complete:
-        working.add(name(None))
-    working -= failing
-    answering = {name(result.server) for result in traced if result.kind == "answers_lost"}
-    answering -= {name(result.server) for result in traced if result.kind == "no_answer"}
+        complete.add(str(service.key))
+    answered = {_location(service, result.server) for result in traced if result.kind == "answers_lost"}
+    silent = {_location(service, result.server) for result in traced if result.kind == "no_answer"}
+    return _Locations(failing, working=complete - failing, answering=answered - silent)
 
-    # A stuck handshake makes its server fail, unless the server works or the SYN may be forged.
-    maybe_forged = set(answering)
-    maybe_forged.update(
+
+def _stuck_locations(
+    service: Service, inferred: Sequence[Finding], evidence: Evidence, locations: _Locations
+) -> Iterator[str]:
+    """Yield the server of each stuck handshake, unless the server works or the SYN may be forged."""
+    maybe_forged = locations.answering | {
         finding.problem.where for finding in inferred if finding.problem and finding.may_be_forged
-    )
-    completing = {name(server) for _, server in evidence.new}
-    connecting = {client for client, _ in evidence.new} | {result.client for result in complete}
+    }
+    completing_servers = {_location(service, server) for _, server in evidence.new}
+    completing_clients = {client for client, _ in evidence.new}
+    completing_clients.update(result.client for result in evidence.traced if result.is_complete)
     for client, server in evidence.stuck:
-        where = name(server)
-        if where in working:
+        where = _location(service, server)
+        if where in locations.working:
             continue
-        if where in maybe_forged and (where in completing or client in connecting):
+        if where in maybe_forged and (where in completing_servers or client in completing_clients):
             continue
         if evidence.is_real(client, may_be_forged=where in maybe_forged):
-            failing.add(where)
+            yield where
 
-    kept = [finding for finding in inferred if not _is_refuted(finding, working, answering)]
-    # A critical fault of the firewall, the table or the forwarding needs no watched client as proof.
-    is_shut = any(_is_critical(finding) and finding.step in CERTAIN_STEPS for finding in kept)
-    if is_shut and not complete and not evidence.may_be_unused:
-        failing.add(name(None))
-    servers = set(map(name, service.servers))
-    is_cause_known = any(result.is_cause_known for result in failures)  # a trace shows the cause
 
-    def weighed(finding: Finding) -> Finding:
-        """Make an inferred finding critical if it is the best explanation of failing clients."""
+def _certainly_forwards_nothing(findings: Sequence[Finding], evidence: Evidence) -> bool:
+    """A critical fault of the firewall, the table or the forwarding needs no watched client as proof."""
+    if evidence.may_be_unused or any(result.is_complete for result in evidence.traced):
+        return False
+    return any(_is_critical(finding) and finding.step in CERTAIN_STEPS for finding in findings)
+
+
+def _without_superseded(findings: Sequence[Finding], failures: Sequence[TraceResult]) -> Iterator[Finding]:
+    """Drop the problems of a kind that a trace shows, and the guesses about the return path."""
+    traced_kinds = {result.kind for result in failures}
+    for finding in findings:
+        if finding.problem and (finding.step is Step.RETURN_PATH or finding.problem.kind in traced_kinds):
+            continue
+        yield finding
+
+
+def _rate_as_causes(service: Service, findings: Sequence[Finding], failing: set[str]) -> Iterator[Finding]:
+    """Make an inferred problem critical if it explains a failing location, and otherwise a warning."""
+    servers = set(map(service.name_of, service.servers))
+    whole_service_fails = str(service.key) in failing
+    for finding in findings:
         problem = finding.problem
         if problem is None or finding.is_seen or finding.outcome is Outcome.NOTE:
-            return finding
+            yield finding
+            continue
+        if problem.where in servers:
+            fits_failures = whole_service_fails or problem.where in failing
+        else:
+            fits_failures = bool(failing)
         is_suspect = _is_critical(finding) or problem.kind in POSSIBLE_CAUSES
-        # A finding about one server explains only that server's failures, unless the whole service fails. A
-        # finding about anything else can explain any failure.
-        is_general = name(None) in failing or problem.where not in servers
-        fits_failures = problem.where in failing or (bool(failing) and is_general)
-        return _with_severity(finding, is_critical=is_suspect and not is_cause_known and fits_failures)
+        yield _with_severity(finding, is_critical=is_suspect and fits_failures)
 
-    # A trace has shown the cause. Drop the inferred findings of the same kind, and the guesses about the
-    # return path.
-    if is_cause_known:
-        seen_kinds = {result.kind for result in failures}
-        kept = [
-            finding
-            for finding in kept
-            if not finding.problem
-            or (finding.step is not Step.RETURN_PATH and finding.problem.kind not in seen_kinds)
-        ]
-    findings = list(_demote_consequences([weighed(finding) for finding in kept]))
 
-    # Add the findings of the traces. A step that they cover is no longer untested.
+def _add_traced_findings(
+    findings: list[Finding], traced: Sequence[TraceResult], failures: Sequence[TraceResult]
+) -> list[Finding]:
+    """Add the findings of the traces. A step that they cover is no longer untested."""
     is_explained = any(map(_is_critical, findings))
     seen_steps: set[Step] = set()
     for result in traced:
@@ -183,18 +212,14 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
     ]
 
 
-def _is_refuted(finding: Finding, working: Collection[str], answering: Collection[str]) -> bool:
-    """Return whether watched clients disprove an inferred finding.
-
-    `working` names the servers and services at which clients get through. `answering` names the servers whose
-    answers were seen to leave this node.
-    """
+def _is_refuted(finding: Finding, locations: _Locations) -> bool:
+    """Return whether watched clients disprove an inferred finding."""
     problem = finding.problem
     if problem is None or finding.is_seen:
         return False
-    if problem.where in answering and finding.step in (Step.ROUTE, Step.SERVER):
+    if problem.where in locations.answering and finding.step in (Step.ROUTE, Step.SERVER):
         return True
-    if problem.where not in working:
+    if problem.where not in locations.working:
         return False
     return finding.step in PATH_STEPS or problem.kind in ("address_missing", "address_hidden")
 

@@ -255,6 +255,14 @@ def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChai
     return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)
 
 
+class _Match(enum.Enum):
+    """Whether a packet satisfies an expression. One that tests nothing, such as a load, is satisfied."""
+
+    YES = enum.auto()
+    NO = enum.auto()
+    MAYBE = enum.auto()
+
+
 class _Outcomes(NamedTuple):
     """The possible outcomes of a chain for a packet. If both flags are false, it is certainly dropped.
 
@@ -335,27 +343,23 @@ class _Interpreter:
             result = self._execute(name, fields)
             if isinstance(result, Verdict):
                 return result, is_certain
-            if result is False:
+            if result is _Match.NO:
                 return Verdict(BREAK), True
-            is_certain &= result is not None
+            is_certain &= result is _Match.YES
         return Verdict(CONTINUE), is_certain
 
-    def _execute(self, name: str, fields: Fields) -> Verdict | bool | None:
-        """Execute one expression of a rule.
-
-        Return a Verdict if the expression gives one. Otherwise return True if the rule goes on, False if it
-        does not match, and None if that is unknown.
-        """
+    def _execute(self, name: str, fields: Fields) -> Verdict | _Match:
+        """Execute one expression of a rule. Return its verdict, or else whether the rule goes on."""
         target = nft_rules.name_of(name, fields)
         if target in ("reject", "REJECT"):
             return Verdict(DROP)
         if target in HARMLESS or (name == "objref" and nft.number_in(fields, "type") == OBJECT_COUNTER):
-            return True
+            return _Match.YES
         if name in DIVERTING or (name == "payload" and "sreg" in fields):
             return UNKNOWN_VERDICT
         if name in ("payload", "meta", "ct", "fib", "bitwise"):
             self._load(name, fields)
-            return True
+            return _Match.YES
         if name == "immediate" and (verdict := nft_rules.decode_verdict(fields["data"])):
             return verdict
         if name == "cmp":
@@ -363,27 +367,27 @@ class _Interpreter:
         if name == "range":
             low = self._compare(fields, AT_LEAST, "first")
             high = self._compare(fields, AT_MOST, "last")
-            if low is None or high is None:
-                return None
+            if _Match.MAYBE in (low, high):
+                return _Match.MAYBE
+            is_within = low is _Match.YES and high is _Match.YES
             is_inverted = bool(nft.number_in(fields, "op"))
-            return (low and high) != is_inverted
+            return _Match.YES if is_within != is_inverted else _Match.NO
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":
             return self._iptables_match(fields)
         # An unknown expression may have written to any register.
         self._registers = [None] * REGISTER_BYTES
-        return None
+        return _Match.MAYBE
 
-    def _iptables_match(self, fields: Fields) -> bool | None:
-        """Evaluate a match of iptables."""
+    def _iptables_match(self, fields: Fields) -> _Match:
         tests = nft_rules.decode_match(fields)
         if tests is None:
-            return None
+            return _Match.MAYBE
         results = [test.passes(getattr(self._packet, test.subject, 0) or None) for test in tests]
         if False in results:
-            return False
-        return None if None in results else True
+            return _Match.NO
+        return _Match.MAYBE if None in results else _Match.YES
 
     def _load(self, name: str, fields: Fields) -> None:
         """Execute an expression that writes to a register. What is not known of the packet is written as
@@ -427,18 +431,20 @@ class _Interpreter:
     def _read(self, fields: Fields, length: int) -> Bytes:
         return self._registers[_offset(fields["sreg"]) :][:length]
 
-    def _compare(self, fields: Fields, operation: int, operand: str) -> bool | None:
+    def _compare(self, fields: Fields, operation: int, operand: str) -> _Match:
         value = nft.value_in(fields, operand)
         register = self._read(fields, len(value))
         self._record_comparison(register, [value])
         known = bytes(byte for byte in register if byte is not None)
-        return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
+        if len(known) != len(value):
+            return _Match.MAYBE
+        return _Match.YES if COMPARISONS[operation](known, value) else _Match.NO
 
     def _record_comparison(self, register: Bytes, values: Sequence[bytes]) -> None:
         if self._packet.source is not None and None not in register:
             self._simulation.record_comparison(self._packet.source, register, values)
 
-    def _look_up(self, fields: Fields) -> Verdict | bool | None:
+    def _look_up(self, fields: Fields) -> Verdict | _Match:
         """Execute a lookup in a set or map. The result is as that of `_execute`."""
         is_verdict_map = fields.get("dreg") == bytes(4)  # register 0 holds the verdict
         is_map = "dreg" in fields
@@ -450,7 +456,7 @@ class _Interpreter:
         )
         if nft_set is None or len(key) < nft_set.key_length:
             self._registers = [None] * REGISTER_BYTES
-            return UNKNOWN_VERDICT if is_verdict_map else None
+            return UNKNOWN_VERDICT if is_verdict_map else _Match.MAYBE
         self._record_comparison(self._read(fields, nft_set.key_length), nft_set.keys)
         # In a set of intervals, the nearest bound at or below the key tells whether an interval is open.
         if nft_set.bounds:
@@ -459,8 +465,9 @@ class _Interpreter:
         else:
             is_member = key in nft_set.elements
         if is_verdict_map and is_member:
-            return nft_set.elements[key]
-        return is_member != bool(nft.number_in(fields, "flags") & LOOKUP_INVERTED)
+            return nft_set.elements[key] or _Match.MAYBE
+        is_inverted = bool(nft.number_in(fields, "flags") & LOOKUP_INVERTED)
+        return _Match.YES if is_member != is_inverted else _Match.NO
 
 
 def _masked(byte: int | None, mask: int, flip: int) -> int | None:

@@ -9,8 +9,9 @@ from __future__ import annotations
 import socket
 from typing import Final, NamedTuple
 
+from keepalive_py.diagnosis import socket_filters
 from keepalive_py.diagnosis.prober import BUFFER_BYTES, ETH_P_ALL, SNAP_BYTES
-from keepalive_py.kernel.raw_tcp import DROP, attach
+from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.wire import probes as packets
 from keepalive_py.wire.probes import ETHERTYPE, Kind, Reply
@@ -18,18 +19,7 @@ from keepalive_py.wire.probes import ETHERTYPE, Kind, Reply
 MAX_READ: Final = 1000  # packets of one reading
 MAX_QUOTED: Final = 10_000  # connections
 MAX_OF_ONE: Final = 64  # errors about one connection
-# Classic BPF that passes ICMP and ICMPv6. An instruction is: opcode, jump if true, jump if false, operand.
-FILTER: Final = (
-    (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
-    (0x15, 0, 2, ETHERTYPE[4]),  # jeq
-    (0x30, 0, 0, 9),  # ldb the protocol
-    (0x15, 3, 4, packets.ICMP),
-    (0x15, 0, 3, ETHERTYPE[6]),
-    (0x30, 0, 0, 6),  # ldb the next header
-    (0x15, 0, 1, packets.ICMP6),
-    (0x06, 0, 0, SNAP_BYTES),  # ret: pass so many bytes
-    DROP,
-)
+FILTER: Final = socket_filters.icmp(SNAP_BYTES)
 
 
 class IcmpError(NamedTuple):

@@ -68,12 +68,7 @@ class InputFilters:
         evidence = f"{denial.evidence}, but {self._checks.dataplane_label} does not pass `input`"
         # If the firewall closes this port to everybody on all addresses, the rule may never have been meant
         # for the service. That is only a warning.
-        is_critical = denial.is_certain and not dropped_from_outside(
-            self._checks.ruleset,
-            self._checks.host,
-            Hook.INPUT,
-            replace(_at_input(self._request(service)), target=None),
-        )
+        is_critical = denial.is_certain and not self._is_port_closed_to_all(service)
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
         lists = "" if self._checks.has_fullnat_patches else ACCESS_LIST_ADVICE
         remedy = (
@@ -81,6 +76,10 @@ class InputFilters:
             " or set `bypass_input_filter`"
         )
         yield Problem("filter_bypassed", what, str(service.key), evidence, remedy, severity)
+
+    def _is_port_closed_to_all(self, service: Service) -> bool:
+        to_any_address = replace(_at_input(self._request(service)), target=None)
+        return bool(dropped_from_outside(self._checks.ruleset, self._checks.host, Hook.INPUT, to_any_address))
 
     def _request(self, service: Service) -> Packet:
         return replace(self._checks.first_packet(service), state=NEW)
@@ -144,6 +143,16 @@ def _at_input(packet: Packet) -> Packet:
     return replace(packet, status=0, target_type=TO_LOCAL)
 
 
+def _is_dropped_at_forward(simulation: Simulation, service: Service, packet: Packet) -> bool:
+    """Return whether `forward` drops the packet, whichever server it is translated to."""
+    for server in service.servers:
+        port = server.endpoint.port or packet.target_port
+        translated = replace(packet, target=server.endpoint.address, target_port=port)
+        if not simulation.drop(Hook.FORWARD, translated):
+            return False
+    return True
+
+
 def _denials_of_packet(
     simulation: Simulation, service: Service, packet: Packet, client: str, has_fullnat_patches: bool
 ) -> Iterator[Denial]:
@@ -151,14 +160,10 @@ def _denials_of_packet(
     rule = simulation.possible_drop(Hook.INPUT, _at_input(packet))
     if not rule:
         return
-    ends = (server.endpoint for server in service.servers)
-    onward = (replace(packet, target=end.address, target_port=end.port or packet.target_port) for end in ends)
     if has_fullnat_patches:
         if simulation.drop(Hook.PREROUTING, packet, PATCHED_PRIORITY):
             return
-    elif simulation.drop(Hook.PREROUTING, packet) or all(
-        simulation.drop(Hook.FORWARD, forwarded) for forwarded in onward
-    ):
+    elif simulation.drop(Hook.PREROUTING, packet) or _is_dropped_at_forward(simulation, service, packet):
         return
     drop = simulation.drop(Hook.INPUT, _at_input(packet))
     if drop:

@@ -20,7 +20,7 @@ from keepalive_py.diagnosis.report import Finding, Step, failed, passed, unteste
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.net import Address, Family
 from keepalive_py.problem import Problem, Severity
-from keepalive_py.wire.vrrp import GROUP_IPV4, GROUP_IPV6
+from keepalive_py.wire.vrrp import GROUP_IPV4, GROUP_IPV6, PROTOCOL_AH, PROTOCOL_VRRP
 
 __all__ = ["Election", "addresses_of"]
 
@@ -211,7 +211,9 @@ class Election:
         ):
             what = "the firewall of this node drops the adverts"
             evidence += ", and the daemon gets none"
-            remedy = f"accept IP protocol {51 if advert.has_ah else 112} on {advert.interface}"
+            remedy = (
+                f"accept IP protocol {PROTOCOL_AH if advert.has_ah else PROTOCOL_VRRP} on {advert.interface}"
+            )
             remedy += "; if you do, look at rp_filter"
             yield self._failed(Step.ADVERTS, "vrrp_adverts_filtered", what, evidence, remedy)
         elif self._lacks_peer(advert.source):
@@ -233,9 +235,11 @@ class Election:
         instance = self._instance
         defs = self._defs
         uses_ah = instance.authentication is not None and instance.authentication.type == "AH"
-        if advert.has_ah != (uses_ah and version_of(instance, defs) == 2 and not is_strict(instance, defs)):
+        sends_ah = uses_ah and version_of(instance, defs) == 2 and not is_strict(instance, defs)
+        if advert.has_ah != sends_ah:
             return "auth_type"
-        if advert.destination.is_multicast == bool(instance.unicast_peers):
+        sends_multicast = not instance.unicast_peers
+        if advert.destination.is_multicast != sends_multicast:
             return "choice of multicast or unicast_peer"
         if advert.destination.is_multicast:
             if instance.family is Family.INET:

@@ -57,14 +57,18 @@ class NodeChecks:
     """The examinations of one node, whose `dataplane` is `ipvs` or `nftables`.
 
     The methods block, and raise KeepaliveError and OSError.
+
+    | dataplane | takes packets at | `has_ipvs` | `has_fullnat_patches` | `passes_input` |
+    |---|---|---|---|---|
+    | plain IPVS | input | yes | no | yes |
+    | IPVS with the FULLNAT patches | prerouting | yes | yes | no |
+    | nftables | prerouting | no | no | no |
     """
 
     def __init__(self, config: Config, dataplane: str) -> None:
         self.host = Host()
         self.managed = ManagedAddresses(config)
         self.has_ipvs = dataplane == IPVS
-        # There are three cases: plain IPVS, the only one whose packets pass the hook `input`; IPVS with the
-        # FULLNAT patches (`has_fullnat_patches`); and the nftables dataplane.
         self.has_fullnat_patches = self.has_ipvs and has_kernel_fullnat()
         self.passes_input = self.has_ipvs and not self.has_fullnat_patches
         self.priority: int = DNAT_PRIORITY  # of the hook at which the dataplane takes packets
@@ -145,7 +149,8 @@ class NodeChecks:
         subnet = self.host.subnet_of(address) if address.version == 4 else None
         if subnet is None or address in self.managed or service.vs.vip_device:
             return None
-        name = subnet[0].name
+        subnet_link, _ = subnet
+        name = subnet_link.name
         ignore = max(link_setting(Family.INET, scope, "arp_ignore") for scope in ("all", name))
         links_with_address = [
             self.host.links.get(index) for index, assigned in self.host.addresses if assigned.ip == address
@@ -224,7 +229,8 @@ class NodeChecks:
         subnet = self.host.subnet_of(address)
         if subnet is None or self.host.is_local(address):
             return None
-        name = subnet[0].name
+        subnet_link, subnet_address = subnet
+        name = subnet_link.name
         group = service.vs.local_address_group
         if link_setting(service.key.family, name, "proxy_arp" if address.version == 4 else "proxy_ndp"):
             return None
@@ -232,7 +238,7 @@ class NodeChecks:
             "local_address_unbound",
             "it is on no interface, so the servers of its subnet cannot answer it",
             f"local address {address}",
-            f"{name} has the subnet {subnet[1].network}",
+            f"{name} has the subnet {subnet_address.network}",
             f"write `{name}` behind the addresses in local_address_group {group}, and reload",
         )
 
@@ -295,8 +301,14 @@ class NodeChecks:
             drop = dropped_from_outside(ruleset, self.host, Hook.FORWARD, forwarded)
         if drop:
             yield firewall_problem(drop, forwarded, "the packets to the server", where)
-        if server.forwarding not in self.routed_methods:
-            return
+        if server.forwarding in self.routed_methods:
+            yield from self._answer_drops(ruleset, server, link, request, where)
+
+    def _answer_drops(
+        self, ruleset: KernelRuleset, server: Server, link: tuple[int, str], request: Packet, where: str
+    ) -> Iterator[Problem]:
+        """Yield the rules that certainly drop a server's answer to `request`, which arrives on `link`."""
+        endpoint = server.endpoint
         is_tracked = (
             not self.has_ipvs or server.forwarding is Forwarding.FNAT or read_sysctl(CONNTRACK) == "1"
         )

@@ -14,9 +14,10 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from typing import Final, NamedTuple
 
+from keepalive_py.diagnosis import socket_filters
 from keepalive_py.diagnosis.prober import BUFFER_BYTES, ETH_P_ALL, Neighbour
 from keepalive_py.errors import WireError
-from keepalive_py.kernel.raw_tcp import DROP, attach
+from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.wire import probes as packets
 from keepalive_py.wire import tcp, vrrp
@@ -27,35 +28,8 @@ MAX_HANDSHAKES: Final = 2000
 # After the deadline, queued packets are still read, but only this many times, so that a flood cannot go on.
 MAX_LATE_READS: Final = 5000
 TCP_HEAD: Final = struct.Struct("!HH9xB")  # the ports and the flags
-# Two filters in classic BPF. An instruction is: opcode, jump if true, jump if false, operand.
-# ADVERTS passes VRRP, and for IPv4 also AH, which can wrap an advert.
-ADVERTS: Final = (
-    (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
-    (0x15, 0, 2, ETHERTYPE[4]),
-    (0x30, 0, 0, 9),  # ldb the protocol
-    (0x15, 3, 2, vrrp.PROTOCOL_AH),
-    (0x15, 0, 3, ETHERTYPE[6]),
-    (0x30, 0, 0, 6),
-    (0x15, 0, 1, vrrp.PROTOCOL_VRRP),
-    (0x06, 0, 0, SNAP_BYTES),
-    DROP,
-)
-HANDSHAKES: Final = (  # segments with SYN or RST
-    (0x28, 0, 0, 0xFFFFF000),
-    (0x15, 0, 4, ETHERTYPE[4]),
-    (0x30, 0, 0, 9),
-    (0x15, 0, 9, packets.TCP),
-    (0xB1, 0, 0, 0),  # ldx the length of the header
-    (0x05, 0, 0, 4),  # ja to the flags
-    (0x15, 0, 6, ETHERTYPE[6]),
-    (0x30, 0, 0, 6),
-    (0x15, 0, 4, packets.TCP),
-    (0x01, 0, 0, 40),  # ldx #40
-    (0x50, 0, 0, 13),  # ldb the flags
-    (0x45, 0, 1, tcp.SYN | tcp.RST),
-    (0x06, 0, 0, 128),
-    DROP,
-)
+ADVERTS: Final = socket_filters.adverts(SNAP_BYTES)
+HANDSHAKES: Final = socket_filters.handshakes(snap_bytes=128)
 
 
 class SeenAdvert(NamedTuple):
@@ -102,12 +76,8 @@ class PacketCapture:
         for listener in self._sockets:
             listener.close()
 
-    def listen(self, until: float, is_enough: Callable[[], object] = bool) -> None:
-        """Read packets until the monotonic time `until`, or until `is_enough()`; then read those still
-        queued.
-
-        The default `bool` returns False when called without arguments, so it never ends the reading early.
-        """
+    def listen(self, until: float, is_enough: Callable[[], object] = lambda: False) -> None:
+        """Read packets until the monotonic time `until` or `is_enough()`, and then those still queued."""
         late_reads = 0
         while late_reads < MAX_LATE_READS:
             remaining = 0.0 if is_enough() else max(until - time.monotonic(), 0.0)

@@ -3,6 +3,13 @@
 The direct probe goes from this node to the server's own address, as a health check does. The probes along the
 path look like the forwarded packets of a client. If the direct probe is answered and those are not, the fault
 is in the set-up of the forwarding method. `prober` sends them all.
+
+| method | source of a probe along the path | destination | sent |
+|---|---|---|---|
+| NAT | this node; it is the direct probe | the server | by the route |
+| FULLNAT | each of several local addresses | the server | by the route |
+| DR | this node | the virtual address | to the MAC address of the next hop |
+| TUN | this node | the virtual address | through the tunnel |
 """
 
 from __future__ import annotations
@@ -55,10 +62,8 @@ class Path:
         self._address = server.endpoint.address
         self._port = server.endpoint.port or ANY_PORT
         self.method = server.forwarding
-        if (
-            server.forwarding is Forwarding.FNAT and not service.local
-        ):  # no address to translate the source to
-            self.method = Forwarding.NAT
+        if server.forwarding is Forwarding.FNAT and not service.local:
+            self.method = Forwarding.NAT  # there is no address to translate the source to
         self._is_tcp = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
         self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
         # `plan` sets the rest: the next hop, and the further probes.
@@ -189,29 +194,13 @@ class Path:
     def findings(self, prober: Prober) -> Iterator[Finding]:
         direct = prober.answer(self.direct)
         if self._is_next_hop_unresolved and direct.kind in (Kind.SILENT, Kind.REJECTED):
-            hop = self.route.gateway or self._address
-            link = self.route.link.name
-            what = f"{'the gateway to the server' if self.route.gateway else 'the server'} is not on the link"
-            evidence = (
-                f"{hop} does not answer {'ARP' if hop.version == 4 else 'neighbour discovery'} on {link}"
-            )
-            evidence += "".join(f"; table arp {name} has rules" for name in self._checks.arp_tables())
-            remedy = "start it, or correct its address, its VLAN or the route"
-            yield self._failed(Step.ROUTE, "no_neighbour", what, evidence, remedy)
+            yield self._explain_unresolved_next_hop()
             return
         result = passed if direct.has_arrived else untested
         yield result(Step.ROUTE, f"the route to the servers is {self.route}")
         answers = [prober.answer(probe) for probe in self._path_probes]
         if all(answer.kind is Kind.NOT_SENT for answer in answers):
-            why = next((answer.detail for answer in answers), "this node has no address to probe from, or to")
-            # Sending fails with EPERM if netfilter drops the packet, for a rule or a full conntrack table.
-            if why == os.strerror(errno.EPERM) and (full := full_conntrack()):
-                yield self._failed(Step.FORWARDING, *full)
-            elif why == os.strerror(errno.EPERM):
-                what = f"the firewall of this node drops what it sends by {self.method.value}"
-                remedy = f"accept the packets to {self._address} at the hooks output and postrouting"
-                yield self._failed(Step.SERVER, "firewall_drops", what, f"a probe fails: {why}", remedy)
-            yield untested(Step.SERVER, f"no probe along the path of {self.method.value}: {why}")
+            yield from self._explain_not_sent(answers)
         elif not any(answer.has_arrived for answer in (*answers, prober.answer(self._udp_probe))):
             yield self._explain_no_answer(prober, direct, answers[0])
         else:
@@ -225,6 +214,27 @@ class Path:
                     return
                 yield passed(Step.RETURN_PATH, "the local addresses are answered")
             yield from self._mtu_findings(prober)
+
+    def _explain_unresolved_next_hop(self) -> Finding:
+        hop = self.route.gateway or self._address
+        protocol = "ARP" if hop.version == 4 else "neighbour discovery"
+        what = f"{'the gateway to the server' if self.route.gateway else 'the server'} is not on the link"
+        evidence = f"{hop} does not answer {protocol} on {self.route.link.name}"
+        evidence += "".join(f"; table arp {name} has rules" for name in self._checks.arp_tables())
+        remedy = "start it, or correct its address, its VLAN or the route"
+        return self._failed(Step.ROUTE, "no_neighbour", what, evidence, remedy)
+
+    def _explain_not_sent(self, answers: Sequence[Answer]) -> Iterator[Finding]:
+        why = answers[0].detail if answers else "this node has no address to probe from, or to"
+        # Sending fails with EPERM if netfilter drops the packet, for a rule or a full conntrack table.
+        if why == os.strerror(errno.EPERM):
+            if full := full_conntrack():
+                yield self._failed(Step.FORWARDING, *full)
+            else:
+                what = f"the firewall of this node drops what it sends by {self.method.value}"
+                remedy = f"accept the packets to {self._address} at the hooks output and postrouting"
+                yield self._failed(Step.SERVER, "firewall_drops", what, f"a probe fails: {why}", remedy)
+        yield untested(Step.SERVER, f"no probe along the path of {self.method.value}: {why}")
 
     def _listener_findings(self, prober: Prober, answers: Sequence[Answer]) -> Iterator[Finding]:
         target = self._path_probes[0].target
@@ -272,33 +282,34 @@ class Path:
         elif self.method is Forwarding.FNAT:
             finding = self._explain_lost_local_addresses([sent.source for sent in self._path_probes])
         elif self._tunnel_probe is not None and not prober.answer(self._tunnel_probe).has_arrived:
-            what = "rp_filter on the server's tunnel device, or a firewall, drops the tunnelled packets"
-            evidence = f"{self.server.endpoint} answers directly, but not through the tunnel"
-            device = tunnel_device(self.server, vip)
-            remedy = (
-                f"on the server: sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{device}.rp_filter=0"
-            )
-            if probe.target.address.version == 6:
-                remedy = "let the tunnel pass the firewalls"
-            if self.server.tunnel.type is TunnelType.GRE and self.server.tunnel.checksum:
-                remedy += "; and use a GRE interface with `icsum`"
-            finding = self._failed(Step.SERVER, "tunnel_filtered", what, evidence, remedy)
+            finding = self._explain_filtered_tunnel(probe.target.address)
         else:
-            what = "the server does not have the virtual address, or a firewall drops the packets to it"
-            evidence = (
-                f"{self.server.endpoint} answers, but not for {vip} along the path of {self.method.value}"
-            )
-            device = tunnel_device(self.server, vip) if self.method is Forwarding.TUN else "lo"
-            remedy = f"ip address add {vip}/{probe.target.address.max_prefixlen} dev {device}"
-            if probe.target.address.version == 4:
-                remedy = f"{ARP_REMEDY}; {remedy}"
-            finding = self._failed(
-                Step.SERVER, "server_lacks_address", what, evidence, f"on the server: {remedy}"
-            )
+            finding = self._explain_missing_vip(probe.target.address)
         if self._is_tcp or finding.problem is None:
             return finding
         # The probe was a SYN, which proves little for a service that is not TCP to one port.
         return failed(finding.step, replace(finding.problem, severity=Severity.WARNING))
+
+    def _explain_filtered_tunnel(self, vip: Address) -> Finding:
+        what = "rp_filter on the server's tunnel device, or a firewall, drops the tunnelled packets"
+        evidence = f"{self.server.endpoint} answers directly, but not through the tunnel"
+        device = tunnel_device(self.server, vip)
+        remedy = f"on the server: sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{device}.rp_filter=0"
+        if vip.version == 6:
+            remedy = "let the tunnel pass the firewalls"
+        if self.server.tunnel.type is TunnelType.GRE and self.server.tunnel.checksum:
+            remedy += "; and use a GRE interface with `icsum`"
+        return self._failed(Step.SERVER, "tunnel_filtered", what, evidence, remedy)
+
+    def _explain_missing_vip(self, target: Address) -> Finding:
+        vip = self.service.address
+        what = "the server does not have the virtual address, or a firewall drops the packets to it"
+        evidence = f"{self.server.endpoint} answers, but not for {vip} along the path of {self.method.value}"
+        device = tunnel_device(self.server, vip) if self.method is Forwarding.TUN else "lo"
+        remedy = f"ip address add {vip}/{target.max_prefixlen} dev {device}"
+        if target.version == 4:
+            remedy = f"{ARP_REMEDY}; {remedy}"
+        return self._failed(Step.SERVER, "server_lacks_address", what, evidence, f"on the server: {remedy}")
 
     def _explain_lost_local_addresses(self, lost: Sequence[Address]) -> Finding:
         if unbound := self._checks.unbound_problem(self.service, lost[0]):

@@ -17,7 +17,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Tunnel
-from keepalive_py.kernel.raw_tcp import DROP, attach
+from keepalive_py.diagnosis import socket_filters
+from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.net import Address, Endpoint, family_of
 from keepalive_py.wire import probes as packets
 from keepalive_py.wire import tcp
@@ -36,31 +37,7 @@ CLAIM_TIME: Final = 0.1  # s to wait for the answers to ARP or neighbour discove
 # Two errors about one segment show a retransmission if they are this many seconds apart. Linux waits at
 # least 0.2 s before it retransmits.
 RETRANSMISSION_GAP: Final = 0.15
-# Classic BPF for ARP, ICMP, and the resets and SYN-ACKs to our ports.
-# An instruction is: opcode, jump if true, jump if false, operand.
-FILTER: Final = (
-    (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
-    (0x15, 17, 0, packets.ETHERTYPE_ARP),
-    (0x15, 0, 5, ETHERTYPE[4]),
-    (0x30, 0, 0, 9),  # ldb the protocol
-    (0x15, 14, 0, packets.ICMP),
-    (0x15, 0, 14, packets.TCP),
-    (0xB1, 0, 0, 0),  # ldx the length of the header
-    (0x05, 0, 0, 5),  # ja to the ports
-    (0x15, 0, 11, ETHERTYPE[6]),
-    (0x30, 0, 0, 6),
-    (0x15, 8, 0, packets.ICMP6),
-    (0x15, 0, 8, packets.TCP),
-    (0x01, 0, 0, 40),  # ldx #40
-    (0x48, 0, 0, 2),  # ldh the destination port
-    (0x35, 0, 5, FIRST_PORT),
-    (0x50, 0, 0, 13),  # ldb the flags
-    (0x45, 2, 0, tcp.RST),
-    (0x54, 0, 0, tcp.SYN | tcp.ACK),
-    (0x15, 0, 1, tcp.SYN | tcp.ACK),
-    (0x06, 0, 0, SNAP_BYTES),
-    DROP,
-)
+FILTER: Final = socket_filters.probe_answers(FIRST_PORT, SNAP_BYTES)
 
 
 class Neighbour(NamedTuple):
@@ -151,12 +128,9 @@ class Prober:
         Return when all probes are answered, or after about `timeout` seconds.
         """
         wanted = list(dict.fromkeys(probe for probe in probes if probe is not None))
-        for address, source, interface in dict.fromkeys(questions):
+        for question in dict.fromkeys(questions):
             with contextlib.suppress(OSError):  # a probe on the same link fails too, and reports it
-                sender = self._sender(interface)
-                kind, request = packets.who_has(address, source, sender.getsockname()[4])
-                sender.sendto(request, (interface, kind, 0, 0, packets.request_destination_mac(address)))
-                self.claims[address] = set()
+                self._ask(question)
         self.listen(CLAIM_TIME if questions else 0)
         for _ in range(ATTEMPTS):
             unanswered = [probe for probe in wanted if probe not in self._answers]
@@ -169,6 +143,14 @@ class Prober:
                 self.listen(0.02)
             if all(probe in self._answers for probe in wanted):
                 return
+
+    def _ask(self, question: WhoHas) -> None:
+        address, source, interface = question
+        sender = self._sender(interface)
+        *_, own_mac = sender.getsockname()
+        ethertype, request = packets.who_has(address, source, own_mac)
+        sender.sendto(request, (interface, ethertype, 0, 0, packets.request_destination_mac(address)))
+        self.claims[address] = set()
 
     def listen(self, seconds: float) -> None:
         """Read answers for this time. Packets that are already queued are read even after it, because on a

@@ -221,14 +221,7 @@ def _listener(role: Role) -> Finding:
 def _return_path(host: Host, role: Role) -> Finding:
     method = role.server.forwarding
     if method is Forwarding.FNAT:
-        if not role.local:
-            return untested(Step.RETURN_PATH, "the local addresses are not known; run the doctor on a node")
-        for address in role.local[:MAX_LOCAL_ADDRESSES]:
-            if host.route(address) is None:
-                what = "there is no route to a local address"
-                remedy = f"ip route add {address} via NODE"
-                return _critical(Step.RETURN_PATH, role, "no_return_route", what, str(address), remedy)
-        return passed(Step.RETURN_PATH, "there are routes to the local addresses")
+        return _routes_to_local_addresses(host, role)
     route = host.route(ANY_CLIENT[role.virtual.family])
     if route is None:
         gateway = role.nodes[0] if role.nodes and method is Forwarding.NAT else "GATEWAY"
@@ -238,14 +231,15 @@ def _return_path(host: Host, role: Role) -> Finding:
             Step.RETURN_PATH, Problem("no_return_route", what, str(role), "there is no default route", remedy)
         )
     evidence = f"the default route is {route}"
+    leads_through_node = route.gateway in (*role.nodes, role.virtual.address)
     if method is not Forwarding.NAT:
-        if route.gateway not in (*role.nodes, role.virtual.address):
+        if not leads_through_node:
             return passed(Step.RETURN_PATH, evidence)
         what = "the answers go through the node, which drops packets that come from its own address"
         return _critical(
             Step.RETURN_PATH, role, "answers_lost", what, evidence, "ip route replace default via ROUTER"
         )
-    if route.gateway in (*role.nodes, role.virtual.address):
+    if leads_through_node:
         return passed(Step.RETURN_PATH, evidence)
     nodes_on_link = [node for node in role.nodes if host.subnet_of(node)]
     if not nodes_on_link:
@@ -253,6 +247,17 @@ def _return_path(host: Host, role: Role) -> Finding:
     what = "the answers do not go through the node, which NAT needs"
     remedy = f"ip route replace default via {nodes_on_link[0]}"
     return _critical(Step.RETURN_PATH, role, "no_return_route", what, evidence, remedy)
+
+
+def _routes_to_local_addresses(host: Host, role: Role) -> Finding:
+    if not role.local:
+        return untested(Step.RETURN_PATH, "the local addresses are not known; run the doctor on a node")
+    for address in role.local[:MAX_LOCAL_ADDRESSES]:
+        if host.route(address) is None:
+            what = "there is no route to a local address"
+            remedy = f"ip route add {address} via NODE"
+            return _critical(Step.RETURN_PATH, role, "no_return_route", what, str(address), remedy)
+    return passed(Step.RETURN_PATH, "there are routes to the local addresses")
 
 
 def _option_kind(role: Role) -> Finding:

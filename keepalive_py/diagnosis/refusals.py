@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.flows import as_in
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
@@ -35,6 +35,11 @@ IDLE_TIME: Final = 15.0  # s without that many connections after which a server 
 RESET_BYTES: Final = {4: 40, 6: 60}
 
 
+class _Reading(NamedTuple):
+    time: float
+    counters: Counters
+
+
 class Refusals:
     """The servers that are suspected of refusing clients, and those that are confirmed to.
 
@@ -48,8 +53,8 @@ class Refusals:
         self._keys: list[ServiceKey] = []
         self._kinds: set[Kind] = set()
         self._connection_counts: dict[tuple[str, bytes], int] = {}
-        # The suspects, each with the time and the values of its last counters; None before the first reading.
-        self.watched: dict[Member, tuple[float, Counters] | None] = {}
+        # The suspects, each with its last reading; None before the first.
+        self.watched: dict[Member, _Reading | None] = {}
         # The confirmed servers, each with the number of connections in the last comparison.
         self._refused: dict[Member, int] = {}
 
@@ -81,12 +86,12 @@ class Refusals:
             if after is None:
                 continue
             if earlier is None:  # the first reading is only the base for the next
-                self.watched[member] = (now, after)
+                self.watched[member] = _Reading(now, after)
                 continue
             since, before = earlier
             count = after.connections - before.connections
             if count >= MIN_CONNECTIONS and _are_refusals(before, after, server):
-                self.watched[member] = (now, after)
+                self.watched[member] = _Reading(now, after)
                 self._refused[member] = count
             elif count >= MIN_CONNECTIONS or now - since > IDLE_TIME:
                 del self.watched[member]
@@ -121,19 +126,19 @@ class Refusals:
             for kind in self._kinds:
                 for raw, (count, _) in kernel.counters(kind.connections).items():
                     self._connection_counts[kind.name, raw] = count
-                    if (
-                        count > before.get((kind.name, raw), 0)
-                        and raw[kind.key_length :] not in sampled_servers
-                    ):
-                        key = kind.decode(raw[: kind.key_length])
-                        server = decode_endpoint(raw[kind.key_length :], kind.family)
-                        # A counter without a port stands for all servers of the service at that address.
-                        candidates = [server] if server.port or key not in table else table[key].destinations
-                        yield from (
-                            (key, candidate)
-                            for candidate in candidates
-                            if candidate.address == server.address
-                        )
+                    has_grown = count > before.get((kind.name, raw), 0)
+                    if has_grown and raw[kind.key_length :] not in sampled_servers:
+                        yield from _members_of_counter(table, kind, raw)
+
+
+def _members_of_counter(table: Table, kind: Kind, raw: bytes) -> list[Member]:
+    """Decode the key of a counter: the service, the server's address, and perhaps its padded port."""
+    key = kind.decode(raw[: kind.key_length])
+    server = decode_endpoint(raw[kind.key_length :], kind.family)
+    if server.port or key not in table:
+        return [(key, server)]
+    # A counter without a port stands for all servers of the service at that address.
+    return [(key, endpoint) for endpoint in table[key].destinations if endpoint.address == server.address]
 
 
 def _ipvs_suspects(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:

@@ -28,28 +28,42 @@ def suspects(
     service has completed connections (`has_served`), it also looks for a firewall mark that nothing sets, and
     for rules that divert the packets. Raises KeepaliveError, OSError.
     """
+    yield from _source_nat(service, sessions)
+    yield from _strict_rp_filter(checks, service)
+    if not has_served:
+        yield from _firewall_rules(checks, service)
+
+
+def _source_nat(service: Service, sessions: Iterable[tuple[Session, Server]]) -> Iterator[Finding]:
     where = str(service.key)
-    address = service.address
     for session, server in sessions:
         # `local` is the source as the server sees it. NAT keeps the source, so another rule has changed it.
         if server.forwarding is Forwarding.NAT and session.local not in (b"", session.client):
             yield hidden_clients(where, f"{ip_address(session.client)} became {ip_address(session.local)}")
             break
+
+
+def _strict_rp_filter(checks: NodeChecks, service: Service) -> Iterator[Finding]:
+    where = str(service.key)
+    address = service.address
     subnet = checks.host.subnet_of(address) if address and address.version == 4 else None
     drops = 0 if subnet is None else rp_filter_drops()
     if subnet is not None and drops:
         link, _ = subnet
-        back = checks.host.route(ANY_CLIENT[Family.INET])
+        default_route = checks.host.route(ANY_CLIENT[Family.INET])
         mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
         # The strict mode drops a packet that arrives on another link than the route back to its source uses.
-        if mode == 1 and back is not None and back.link != link:
-            what = f"rp_filter may drop the clients on {link.name}: the default route is {back}"
+        if mode == 1 and default_route is not None and default_route.link != link:
+            what = f"rp_filter may drop the clients on {link.name}: the default route is {default_route}"
             remedy = sysctl_command(Family.INET, "rp_filter", 2, link.name)
             yield failed(
                 Step.ROUTE, Problem("rp_filter", what, where, f"it has dropped {drops} packets", remedy)
             )
-    if has_served:
-        return
+
+
+def _firewall_rules(checks: NodeChecks, service: Service) -> Iterator[Finding]:
+    where = str(service.key)
+    address = service.address
     if address is None and not checks.ruleset.sets_marks:
         what = "nothing seems to set the firewall mark"
         evidence = "no rule of nf_tables sets a mark"

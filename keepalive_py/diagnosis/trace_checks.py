@@ -210,14 +210,7 @@ class TraceChecks:
             return None  # the node does what its configuration asks for
         if self._service.vs.syn_proxy:
             return None  # the SYN proxy consumes the packets and sends its own, so traces prove nothing
-        # A rule may have dropped the first SYN although a repetition has passed.
-        first = connection.requests[0]
-        problem = self._explain_drop(first).problem if _is_dropped_by_operator(first) else None
-        if problem:
-            what = "the firewall drops the first attempt of clients, which delays them"
-            self._findings.append(
-                failed(Step.FIREWALL, replace(problem, what=what, severity=Severity.WARNING))
-            )
+        self._findings += self._delay_findings()
         if not request.has_passed or not self._is_balanced:
             if not connection.is_complete:
                 return self._explain_not_forwarded(request)
@@ -232,6 +225,18 @@ class TraceChecks:
         ]
         if connection.is_complete:
             return self._explain_too_big() or self._explain_stall()
+        return self._explain_incomplete_handshake()
+
+    def _delay_findings(self) -> Iterator[Finding]:
+        """Yield a warning if a rule has dropped the first SYN, although a repetition has passed."""
+        first = self._connection.requests[0]
+        if _is_dropped_by_operator(first) and (problem := self._explain_drop(first).problem):
+            what = "the firewall drops the first attempt of clients, which delays them"
+            yield failed(Step.FIREWALL, replace(problem, what=what, severity=Severity.WARNING))
+
+    def _explain_incomplete_handshake(self) -> Finding | None:
+        """Follow the answer to a request that this node has forwarded correctly."""
+        connection = self._connection
         if connection.was_redispatched and connection.answers:
             return None  # the server is only slow, and the client has another by now
         answer = next(filter(connection.is_right_answer, connection.answers), None)
@@ -251,9 +256,9 @@ class TraceChecks:
             return None
         remedy = f"check the route of `{self._route_command(answer)}`, and the source filters behind it"
         what = "the answers leave this node, but the client does not get them"
-        evidence = self._describe(answer) + "".join(
-            f"; {error.quote.detail}" for error in connection.errors[:1]
-        )
+        evidence = self._describe(answer)
+        if connection.errors:
+            evidence += f"; {connection.errors[0].quote.detail}"
         self._may_be_forged = True
         return self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy)
 

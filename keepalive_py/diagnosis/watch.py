@@ -159,29 +159,15 @@ def watch(
     Both end early if the tracer has missed packets. `meanwhile` is called after each reading of traces.
     """
     with contextlib.closing(tracer), contextlib.closing(ErrorListener()) as errors:
-        end = time.monotonic() + wait
-        watched = list[Connection]()
-        window_end = math.inf
-        while tracer.is_complete:
-            now = time.monotonic()
-            if now >= end or (now >= window_end and not wants_more(watched)):
-                break
+
+        def read() -> list[Connection]:
             tracer.read(0.1)
             meanwhile()
-            watched = _connections_with_errors(tracer.traces.all, services, errors)
-            if len({connection.service.key for connection in watched}) == len(services):
-                window_end = min(window_end, now + WINDOW)
+            return _connections_with_errors(tracer.traces.all, services, errors)
+
+        watched = _await_clients(tracer, read, len(services), wait, wants_more)
         timeout += SYN_REPEAT_MARGIN
-        end = time.monotonic() + timeout
-        while tracer.is_complete and not all(connection.is_settled for connection in watched):
-            is_repeating = any(1 < connection.attempts < transfer.MIN_ATTEMPTS for connection in watched)
-            deadline = end + timeout if is_repeating else end
-            if time.monotonic() >= deadline:
-                break
-            tracer.read(0.1)
-            meanwhile()
-            # Connections that begin in this phase are cut off, so that they cannot prolong it.
-            watched = _connections_with_errors(tracer.traces.all, services, errors)[: len(watched)]
+        _await_answers(tracer, read, watched, timeout)
         tracer.finish()
         watched = _connections_with_errors(tracer.traces.all, services, errors)
     for connection in watched:
@@ -191,6 +177,39 @@ def watch(
             tracer.is_complete and not connection.is_overdue and not connection.has_ended
         )
     return watched
+
+
+def _await_clients(
+    tracer: Tracer,
+    read: Callable[[], list[Connection]],
+    service_count: int,
+    wait: float,
+    wants_more: Callable[[Sequence[Connection]], bool],
+) -> list[Connection]:
+    deadline = time.monotonic() + wait
+    window_end = math.inf
+    watched: list[Connection] = []
+    while tracer.is_complete:
+        now = time.monotonic()
+        if now >= deadline or (now >= window_end and not wants_more(watched)):
+            break
+        watched = read()
+        if len({connection.service.key for connection in watched}) == service_count:
+            window_end = min(window_end, now + WINDOW)
+    return watched
+
+
+def _await_answers(
+    tracer: Tracer, read: Callable[[], list[Connection]], watched: list[Connection], timeout: float
+) -> None:
+    end = time.monotonic() + timeout
+    while tracer.is_complete and not all(connection.is_settled for connection in watched):
+        is_retransmitting = any(1 < connection.attempts < transfer.MIN_ATTEMPTS for connection in watched)
+        deadline = end + timeout if is_retransmitting else end
+        if time.monotonic() >= deadline:
+            break
+        # Connections that begin in this phase are cut off, so that they cannot prolong it.
+        watched = read()[: len(watched)]
 
 
 def _connections_with_errors(
