@@ -9,12 +9,12 @@ side file does not see the definitions (`$NAME=`) of the main file.
 A load has three steps:
 
 1. The parser turns each block of both files into a `Draft`, a block that is not yet complete.
-2. `_Reading.join_files` merges the virtual servers of the side file into those of the main file.
+2. `_Loader.join_files` merges the virtual servers of the side file into those of the main file.
 3. `_build_config` builds the model, and runs the checks that concern several blocks.
 
 At a reload, a virtual server with unchanged text is not parsed again: a cached `KnownBlock` takes the place
 of its draft (see `known_blocks`). If steps 2 or 3 find that a cached block is stale, they raise
-`ContextChanged`, and the load starts again without that block.
+`StaleCache`, and the load starts again without that block.
 """
 
 from __future__ import annotations
@@ -124,17 +124,18 @@ def load(
         while True:  # ends, because each retry has fewer cached blocks
             try:
                 return _load(path, source, options, registry, extra_file, written, known)
-            except ContextChanged as change:
-                known = change.still_known
+            except StaleCache as change:
+                known = change.remaining_cache
     finally:
         parse_address.cache_clear()  # it would keep 2 MB for 10,000 real servers
 
 
-class ContextChanged(Exception):
-    """A cached virtual server has unchanged text but another meaning now. Load again with `still_known`."""
+class StaleCache(Exception):
+    """A cached virtual server has unchanged text but another meaning now. Load again with
+    `remaining_cache`."""
 
-    def __init__(self, still_known: KnownBlocks) -> None:
-        self.still_known = still_known
+    def __init__(self, remaining_cache: KnownBlocks) -> None:
+        self.remaining_cache = remaining_cache
 
 
 def _load(
@@ -143,32 +144,32 @@ def _load(
     options: ReadOptions,
     registry: Registry,
     extra_file: str | None,
-    written: SettingRecorder | None,
+    recorder: SettingRecorder | None,
     known: KnownBlocks | None,
 ) -> Loaded:
     diagnostics = Diagnostics()
     top = Draft(Config, "", None, diagnostics)
-    # `written` records the lines of each real server, so it needs them parsed and not copied.
-    reading = _Reading(source, options, language(registry), top, known, repeats=written is None)
-    files = reading.read_main(path)
+    # `recorder` records the lines of each real server, so it needs them parsed and not copied.
+    loader = _Loader(source, options, language(registry), top, known, copies_servers=recorder is None)
+    files = loader.read_main(path)
     side = join(directory_of(path), SIDE_FILE) if extra_file is None else extra_file
     if files:  # the main file was readable
-        files += reading.read_side_if_present(side, is_required=bool(extra_file))
-    reading.join_files()
-    if written is not None:
+        files += loader.read_side_if_present(side, is_required=bool(extra_file))
+    loader.join_files()
+    if recorder is not None:
         for draft in top.values.get("virtual_servers", ()):
-            written.note(draft)
-    config = _build_config(top, tuple(files), reading)
+            recorder.note(draft)
+    config = _build_config(top, tuple(files), loader)
     # keepalived exits at once on an error of this class, so such a configuration is not run.
     fatal = any(diagnostic.exit_class is ExitClass.MISSING_PARAMETER for diagnostic in diagnostics)
-    watched = tuple(dict.fromkeys([*reading.watched, side]))
+    watched = tuple(dict.fromkeys([*loader.watched, side]))
     return Loaded(
         config if files and not fatal else None,
         tuple(diagnostics),
         tuple(files),
         watched,
-        reading.known_next,
-        frozenset(reading.named_ids - {""}),
+        loader.next_cache,
+        frozenset(loader.named_ids - {""}),
     )
 
 
@@ -204,17 +205,19 @@ def _check_keyword(registry: Registry, kind: str) -> Keyword:
 def _extra_keyword(name: str) -> Keyword:
     """Return the keyword of an extension block. The first line of its class's docstring describes it."""
     block = EXTRA_BLOCKS[name]()
-    return Keyword(name, block, _first_line(block), repeated=True, since="ours", into=f"{EXTENSION}{name}")
+    return Keyword(
+        name, block, _docstring_summary(block), repeated=True, since="ours", into=f"{EXTENSION}{name}"
+    )
 
 
-def _first_line(kind: Block) -> str:
+def _docstring_summary(kind: Block) -> str:
     return (kind.block.__doc__ or "").strip().split("\n")[0]
 
 
 # Step 1: reading both files, with the cache
 
 
-class _Reading:
+class _Loader:
     """The state of one load: it parses the main file and the side file into the draft `top`.
 
     Call `read_main`, `read_side_if_present`, `join_files`, and finally `build` for each virtual server."""
@@ -226,7 +229,7 @@ class _Reading:
         grammars: Language,
         top: Draft,
         known: KnownBlocks | None,
-        repeats: bool,
+        copies_servers: bool,
     ) -> None:
         self.source = source
         self.options = options
@@ -234,17 +237,17 @@ class _Reading:
         self.top = top
         self.watched: list[str] = []
         self.named_ids: set[str] = set()
-        self.repeats = repeats  # whether equal real servers are copied (see `repeated_servers`)
+        self.copies_servers = copies_servers  # whether equal real servers are copied (see `repeated_servers`)
         self.copies = ServerCopies()
-        self.known = known  # the cache of the last load
-        self.known_next = None if known is None else KnownBlocks()  # the cache for the next load
-        self.texts: dict[int, BlockText] = {}  # of the cacheable drafts, by `id`
-        self.extended: dict[Service, ExtendedText] = {}  # of the services that are in both files
+        self.last_cache = known
+        self.next_cache = None if known is None else KnownBlocks()
+        self.cache_keys: dict[int, BlockText] = {}  # of the cacheable drafts, by `id`
+        self.joint_keys: dict[Service, ExtendedText] = {}  # of the services that are in both files
         self.main: list[ServiceBlock] = []  # the virtual servers of the main file
         self.side: list[ServiceBlock] = []  # those of the side file
 
     def read_main(self, path: str) -> list[str]:
-        files = self.read(path, self.known, is_side_file=False)
+        files = self.read(path, self.last_cache, is_side_file=False)
         self.main = self.top.values.pop("virtual_servers", [])
         return files
 
@@ -259,7 +262,7 @@ class _Reading:
         return []
 
     def read_side(self, path: str) -> list[str]:
-        known = None if self.known is None else _known_in_side_file(self.main)
+        known = None if self.last_cache is None else _side_file_cache(self.main)
         files = self.read(path, known, is_side_file=True)
         self.side = self.top.values.pop("virtual_servers", [])
         return files
@@ -271,27 +274,27 @@ class _Reading:
         # parsing.
         self.top.context = reader.include_level
         finder = None if known is None else BlockFinder(known, reader)
-        servers = RepeatedServers(reader) if self.repeats else None
+        servers = RepeatedServers(reader) if self.copies_servers else None
         Parser(self.grammars, reader, self.top.diagnostics, is_side_file, finder, servers).run(self.top)
         if finder is not None:
-            self.texts.update(finder.texts)
+            self.cache_keys.update(finder.cache_keys)
         self.watched += reader.files.watched
         self.named_ids |= reader.named_ids
         return reader.files.paths
 
     def join_files(self) -> None:
-        """Extend the virtual servers of the main file by those of the side file. Raises ContextChanged."""
+        """Extend the virtual servers of the main file by those of the side file. Raises StaleCache."""
         main = _by_head(self.main)
         side = _by_head(self.side)
         # A cached block already contains what the side file added to it. It cannot be extended again, so it
         # must be parsed anew if any block with its head has changed.
-        changed = {head for head, blocks in main.items() if _is_extended_anew(blocks, side.get(head, []))}
+        changed = {head for head, blocks in main.items() if _has_stale_block(blocks, side.get(head, []))}
         if changed:
-            assert self.known is not None
-            raise ContextChanged(self.known.without(changed))
-        unrepeatable = self._merge_side_blocks(main)
+            assert self.last_cache is not None
+            raise StaleCache(self.last_cache.without(changed))
+        uncacheable = self._merge_side_blocks(main)
         for head, blocks in side.items():
-            self._note_extended(head, main[head], blocks, is_repeatable=head not in unrepeatable)
+            self._record_joint_key(head, main[head], blocks, is_cacheable=head not in uncacheable)
         self.top.values["virtual_servers"] = self.main
         # Drop these references, so that each draft is freed when its server is built.
         self.main = []
@@ -302,48 +305,48 @@ class _Reading:
 
         Return the heads that must not be cached: the new ones, and those with a diagnostic from the merge,
         which the next load must report again."""
-        unrepeatable = set()
+        uncacheable = set()
         for draft in self.side:
             # The cached virtual server of the main file already contains this block.
             if isinstance(draft, KnownBlock):
                 continue
             same_head = main.setdefault(draft.head, [])
-            extended = _extended_by(draft, same_head)
-            problems = self.top.diagnostics.count
-            if extended:
-                _add_own_keywords(draft, extended)
+            targets = _merge_targets(draft, same_head)
+            count_before = self.top.diagnostics.count
+            if targets:
+                _extend_virtual_servers(draft, targets)
             else:
                 same_head.append(draft)
                 self.main.append(draft)
-            if not extended or self.top.diagnostics.count != problems:
-                unrepeatable.add(draft.head)
-        return unrepeatable
+            if not targets or self.top.diagnostics.count != count_before:
+                uncacheable.add(draft.head)
+        return uncacheable
 
-    def _note_extended(
+    def _record_joint_key(
         self,
         head: Service,
         main: list[ServiceBlock],
         side: list[ServiceBlock],
         *,
-        is_repeatable: bool,
+        is_cacheable: bool,
     ) -> None:
         """Record the cache key of a service that the side file mentions.
 
         The key consists of the texts of all its blocks in both files. If one of these blocks cannot be
-        cached, or `is_repeatable` is false, forget the texts of the main file's blocks, so that the service
+        cached, or `is_cacheable` is false, forget the texts of the main file's blocks, so that the service
         is not cached at all."""
-        texts = ExtendedText(self._texts_of(main), self._texts_of(side))
-        if is_repeatable and len(texts.main) == len(main) and len(texts.side) == len(side):
-            self.extended[head] = texts
+        texts = ExtendedText(self._cache_keys_of(main), self._cache_keys_of(side))
+        if is_cacheable and len(texts.main) == len(main) and len(texts.side) == len(side):
+            self.joint_keys[head] = texts
         else:
             for block in main:
-                self.texts.pop(id(block), None)
+                self.cache_keys.pop(id(block), None)
 
-    def _texts_of(self, blocks: list[ServiceBlock]) -> tuple[BlockText, ...]:
+    def _cache_keys_of(self, blocks: list[ServiceBlock]) -> tuple[BlockText, ...]:
         """Return the texts of those blocks that can be cached."""
         texts = []
         for block in blocks:
-            text = block.text if isinstance(block, KnownBlock) else self.texts.get(id(block))
+            text = block.text if isinstance(block, KnownBlock) else self.cache_keys.get(id(block))
             if text is not None:
                 texts.append(text)
         return tuple(texts)
@@ -356,15 +359,15 @@ class _Reading:
             text = draft.text
             server = with_group_index(draft.value, context)
         else:
-            problems = self.top.diagnostics.count
+            count_before = self.top.diagnostics.count
             key = id(draft)
             server = build_virtual_server(draft, context, self.copies)
-            text = self.texts.pop(key, None)
+            text = self.cache_keys.pop(key, None)
             # Return without caching. A diagnostic, for example, must be reported again by the next load.
-            if server is None or self.top.diagnostics.count != problems or not depends_on_text_only(server):
+            if server is None or self.top.diagnostics.count != count_before or not _is_cacheable(server):
                 return server
-        if text is not None and self.known_next is not None:
-            self.known_next.add(KnownBlock(text, server, self.extended.get(draft.head)))
+        if text is not None and self.next_cache is not None:
+            self.next_cache.add(KnownBlock(text, server, self.joint_keys.get(draft.head)))
         return server
 
 
@@ -375,7 +378,7 @@ def _by_head(blocks: list[ServiceBlock]) -> dict[Service, list[ServiceBlock]]:
     return by_head
 
 
-def _known_in_side_file(main: list[ServiceBlock]) -> KnownBlocks:
+def _side_file_cache(main: list[ServiceBlock]) -> KnownBlocks:
     """Return the cache for reading the side file: its blocks that have extended the cached blocks in
     `main`."""
     known = KnownBlocks()
@@ -386,7 +389,7 @@ def _known_in_side_file(main: list[ServiceBlock]) -> KnownBlocks:
     return known
 
 
-def _is_extended_anew(main: list[ServiceBlock], side: list[ServiceBlock]) -> bool:
+def _has_stale_block(main: list[ServiceBlock], side: list[ServiceBlock]) -> bool:
     """Return whether a cached block is stale, because another block with the same head has changed.
 
     `main` and `side` are the blocks with that head in each file."""
@@ -407,7 +410,7 @@ def _is_extended_anew(main: list[ServiceBlock], side: list[ServiceBlock]) -> boo
 # Step 2: merging the side file into the main file
 
 
-def _extended_by(side: Draft, same_head: list[ServiceBlock]) -> list[Draft]:
+def _merge_targets(side: Draft, same_head: list[ServiceBlock]) -> list[Draft]:
     """Return the virtual servers that a block of the side file extends: those with its protocol, or all if it
     has none."""
     protocol = side.values.get("protocol")
@@ -415,7 +418,7 @@ def _extended_by(side: Draft, same_head: list[ServiceBlock]) -> list[Draft]:
     return [draft for draft in drafts if protocol in (None, draft.values.get("protocol"))]
 
 
-def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
+def _extend_virtual_servers(side: Draft, servers: list[Draft]) -> None:
     """Apply a `virtual_server` of the side file to the matching virtual servers of the main file.
 
     - Backup servers and DNS pools are added.
@@ -425,17 +428,17 @@ def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
     - `protocol` has only selected the matching virtual servers.
     - Any other keyword is an error.
     """
-    own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
+    extension_fields = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
     members = _by_endpoint(servers) if "real_servers" in side.written else {}
     for name in side.written:
         if name in ("backup_servers", "dns_pools"):
             for server in servers:
-                server.values.setdefault(name, []).extend(_moved_servers(side.values[name], server))
+                server.values.setdefault(name, []).extend(_copy_servers_to(side.values[name], server))
         elif name == "real_servers":
             for real in side.values[name]:
                 real_draft = real.draft(side) if isinstance(real, RepeatedServer) else real
                 _extend_real_server(real_draft, members)
-        elif name in own:
+        elif name in extension_fields:
             for server in servers:
                 value = side.values[name]
                 if name in LIST_FIELDS:
@@ -454,7 +457,7 @@ def _report_not_ours(side: Draft, name: str) -> None:
     side.report("not-ours", summary, field=name)
 
 
-def _real_servers(service: Draft) -> list[Draft]:
+def _editable_real_servers(service: Draft) -> list[Draft]:
     """Replace each `RepeatedServer` of a service by a draft that can be changed, and return all drafts."""
     servers = [
         server.draft(service) if isinstance(server, RepeatedServer) else server
@@ -467,19 +470,19 @@ def _real_servers(service: Draft) -> list[Draft]:
 def _by_endpoint(services: list[Draft]) -> dict[Endpoint, list[Draft]]:
     members: dict[Endpoint, list[Draft]] = {}
     for service in services:
-        for server in _real_servers(service):
+        for server in _editable_real_servers(service):
             members.setdefault(server.context.server, []).append(server)
     return members
 
 
 def _extend_real_server(side: Draft, members: Mapping[Endpoint, list[Draft]]) -> None:
     """Add checks and our own keywords to the same server of the main file."""
-    own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
+    extension_fields = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
     if side.context.server not in members:
         summary = f"{side.title} is not in this virtual server of the main file"
         side.report("not-ours", summary, "the block is ignored: remove it, or add the server there")
     for name in side.written:
-        if name not in (*own, "checks"):
+        if name not in (*extension_fields, "checks"):
             _report_not_ours(side, name)
     for server in members.get(side.context.server, ()):
         assert side.where is not None
@@ -491,12 +494,12 @@ def _extend_real_server(side: Draft, members: Mapping[Endpoint, list[Draft]]) ->
         for check in server.values["checks"]:
             check.parent = server
             check.context = server.context
-        for name in own & side.written.keys():
+        for name in extension_fields & side.written.keys():
             server.values[name] = side.values[name]
             server.written[name] = side.written[name]
 
 
-def _moved_servers(drafts: list[Draft], service: Draft) -> Iterator[Draft]:
+def _copy_servers_to(drafts: list[Draft], service: Draft) -> Iterator[Draft]:
     """Yield copies of the side file's backups or pools, for a virtual server of the main file."""
     for draft in drafts:
         assert draft.where is not None
@@ -507,7 +510,7 @@ def _forward_by_fullnat(service: Draft) -> None:
     """Set FNAT for the service and for its real servers without `lvs_method`."""
     service.values["forwarding"] = Forwarding.FNAT
     others = (*service.values.get("backup_servers", ()), *service.values.get("dns_pools", ()))
-    for server in (*_real_servers(service), *others):
+    for server in (*_editable_real_servers(service), *others):
         if "forwarding" not in server.written:
             server.values["forwarding"] = Forwarding.FNAT
 
@@ -515,11 +518,11 @@ def _forward_by_fullnat(service: Draft) -> None:
 # Step 3: building and checking the model
 
 
-def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Config:
+def _build_config(top: Draft, files: tuple[str, ...], loader: _Loader) -> Config:
     values = top.values
     global_defs = _build_global_defs(top)
     context = _build_context(values, global_defs)
-    values["virtual_servers"] = with_joint_checks(_build_virtual_servers(top, reading, context))
+    values["virtual_servers"] = with_joint_checks(_build_virtual_servers(top, loader, context))
     values["global_defs"] = global_defs
     values["empty_services"] = context.empty_services
     values["files"] = files
@@ -530,22 +533,22 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     }
     join_blocks(top, "static_addresses", "static_routes", "static_rules", "link_delays")
     config: Config = build_block(top)
-    _check_across_blocks(top, config, reading.known_next)
+    _check_across_blocks(top, config, loader.next_cache)
     return config
 
 
-def _build_virtual_servers(top: Draft, reading: _Reading, context: BuildContext) -> list[VirtualServer]:
-    """Consume the drafts of the virtual servers. Raises ContextChanged."""
+def _build_virtual_servers(top: Draft, loader: _Loader, context: BuildContext) -> list[VirtualServer]:
+    """Consume the drafts of the virtual servers. Raises StaleCache."""
     # Reversed, so that `pop` below returns the drafts in the order of the file.
     drafts = top.values.pop("virtual_servers", [])[::-1]
-    if reading.known is not None and reading.known_next is not None:
-        reading.known_next.context = context
+    if loader.last_cache is not None and loader.next_cache is not None:
+        loader.next_cache.context = context
         # Groups, lists or global defaults have changed, so every cached virtual server may be stale.
-        if reading.known.context != context and any(isinstance(draft, KnownBlock) for draft in drafts):
-            raise ContextChanged(KnownBlocks())
+        if loader.last_cache.context != context and any(isinstance(draft, KnownBlock) for draft in drafts):
+            raise StaleCache(KnownBlocks())
     servers = []
     while drafts:  # frees each draft when its server is built, to save memory
-        server = reading.build(drafts.pop(), context)
+        server = loader.build(drafts.pop(), context)
         if server is not None:
             servers.append(server)
     return servers
@@ -668,13 +671,13 @@ def service_scripts(service: VirtualServer) -> Iterator[Script]:
             yield from check_scripts(check)
 
 
-def depends_on_text_only(service: VirtualServer) -> bool:
+def _is_cacheable(service: VirtualServer) -> bool:
     """Return whether a virtual server can be cached: only its text and the context decide its meaning.
 
     That is not so with a script, which can change on the disk, or with a check that refers to an earlier
     block."""
-    refers = any(check.NAMES_A_BLOCK for server in service.real_servers for check in server.checks)
-    return not refers and next(service_scripts(service), None) is None
+    refers_to_block = any(check.NAMES_A_BLOCK for server in service.real_servers for check in server.checks)
+    return not refers_to_block and next(service_scripts(service), None) is None
 
 
 def _present(*scripts: Script | None) -> Iterator[Script]:

@@ -42,7 +42,10 @@ def has_new_damage(
     before: Sequence[Diagnostic], after: Sequence[Diagnostic], texts: Mapping[str, bytes]
 ) -> bool:
     """Return whether the diagnostics `after` show damage that `before` did not. `texts` are the new files."""
-    return any(_is_damage(loss) or _is_in_cut_line(loss, texts) for loss in new_losses(before, after))
+    return any(
+        _is_damage(diagnostic) or _is_truncated_keyword(diagnostic, texts)
+        for diagnostic in new_losses(before, after)
+    )
 
 
 def has_new_unreadable_file(before: Mapping[str, SourceProblem], after: Mapping[str, SourceProblem]) -> bool:
@@ -50,32 +53,32 @@ def has_new_unreadable_file(before: Mapping[str, SourceProblem], after: Mapping[
     return any(why not in WITHOUT_TEXT and before.get(path) is not why for path, why in after.items())
 
 
-def _is_in_cut_line(loss: Diagnostic, texts: Mapping[str, bytes]) -> bool:
-    """Return whether the loss is an unknown keyword in a last line that has no line feed.
+def _is_truncated_keyword(diagnostic: Diagnostic, texts: Mapping[str, bytes]) -> bool:
+    """Return whether it reports an unknown keyword in a last line that has no line feed.
 
     Such a word is taken for the stump of a keyword in a truncated file. If the cut lies between two blocks,
     no brace is missing, so no other diagnostic shows the truncation."""
-    if loss.subject is None or loss.code != "unknown-keyword":
+    if diagnostic.subject is None or diagnostic.code != "unknown-keyword":
         return False
-    text = texts.get(loss.subject.file)
-    return text is not None and loss.subject.line > text.count(b"\n")
+    text = texts.get(diagnostic.subject.file)
+    return text is not None and diagnostic.subject.line > text.count(b"\n")
 
 
-def _is_damage(loss: Diagnostic) -> bool:
-    if loss.drops_block or loss.code in NOT_READ_TO_THE_END or loss.code in BROKEN_LIST:
+def _is_damage(diagnostic: Diagnostic) -> bool:
+    if diagnostic.drops_block or diagnostic.code in NOT_READ_TO_THE_END or diagnostic.code in BROKEN_LIST:
         return True
     # `replacement` is the suggested spelling. If a keyword that attaches an access list is misspelt, the
     # service runs without that list.
-    return loss.replacement in ACCESS_KEYWORDS
+    return diagnostic.replacement in ACCESS_KEYWORDS
 
 
 def loses_access_list(old: Config, new: Config) -> bool:
     """Return whether a service that is in both configurations has fewer usable access lists than before."""
-    guarded = {service_name(vs): vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
-    if not guarded:
+    with_lists = {service_name(vs): vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
+    if not with_lists:
         return False
     for vs in new.virtual_servers:
-        before = guarded.get(service_name(vs))
+        before = with_lists.get(service_name(vs))
         if before is None:
             continue
         if _count_usable(vs.allow_list, new.allow_lists) < _count_usable(before.allow_list, old.allow_lists):

@@ -29,7 +29,7 @@ from keepalive_py.config.schema.declarations import Draft
 __all__ = ["BlockFinder", "BlockText", "ExtendedText", "KnownBlock", "KnownBlocks"]
 
 # Words by which the meaning of a block depends on more than its text and the definitions.
-_VARIABLE: Final = re.compile(r"include|~SEQ|_RANDOM|_PWD|\$[A-Za-z_][A-Za-z0-9_]*=")
+_VOLATILE: Final = re.compile(r"include|~SEQ|_RANDOM|_PWD|\$[A-Za-z_][A-Za-z0-9_]*=")
 # The line with the opening brace has nothing after it but a comment.
 _OPENING: Final = re.compile(r"[^{#!]*\{\s*(?:[#!].*)?")
 
@@ -72,18 +72,18 @@ class KnownBlocks:
 
     def __init__(self) -> None:
         self.context: Any = None
-        self.by_head: dict[str, list[KnownBlock]] = {}
+        self.by_first_line: dict[str, list[KnownBlock]] = {}
         self.ids: set[int] = set()  # the `id` of each cached `VirtualServer`
 
     def add(self, block: KnownBlock) -> None:
-        self.by_head.setdefault(block.text.first_line, []).append(block)
+        self.by_first_line.setdefault(block.text.first_line, []).append(block)
         self.ids.add(id(block.value))
 
     def without(self, heads: Collection[Service]) -> KnownBlocks:
         """Return a copy without the blocks of these services."""
         others = KnownBlocks()
         others.context = self.context
-        for blocks in self.by_head.values():
+        for blocks in self.by_first_line.values():
             for block in blocks:
                 if block.head not in heads:
                     others.add(block)
@@ -105,11 +105,11 @@ class BlockFinder:
     """The parser's access to the cache.
 
     At the first line of a virtual server the parser calls `find`. On a hit it calls `skip`. Otherwise it
-    parses the block and calls `remember`, which adds the block's key to `texts`."""
+    parses the block and calls `remember`, which adds the block's key to `cache_keys`."""
 
     def __init__(self, known: KnownBlocks, reader: LineReader) -> None:
-        self.texts: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
-        self._known = known
+        self.cache_keys: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
+        self._cache = known
         self._reader = reader
         # Consecutive blocks share one mapping of definitions. So remembering the last result, and comparing
         # identities, avoids nearly all the work.
@@ -118,17 +118,19 @@ class BlockFinder:
 
     def find(self, line: LogicalLine) -> KnownBlock | None:
         """Return the block that begins with `line`, if its text is known."""
-        lines = self._reader.lines_around(line)
+        lines = self._reader.source_lines(line)
         if lines is None:
             return None
         start = line.span.line - 1
-        for block in self._known.by_head.get(lines[start], ()):
+        for block in self._cache.by_first_line.get(lines[start], ()):
             text = block.text
-            if text.digest == hash(tuple(lines[start : start + text.length])) and self._is_defined(text):
+            if text.digest == hash(tuple(lines[start : start + text.length])) and self._has_same_definitions(
+                text
+            ):
                 return block
         return None
 
-    def _is_defined(self, text: BlockText) -> bool:
+    def _has_same_definitions(self, text: BlockText) -> bool:
         """Return whether the current definitions equal those with which the block was cached. A block without
         `$` does not depend on them."""
         if text.definitions is None:
@@ -151,7 +153,7 @@ class BlockFinder:
         """Record the text of a block that was just parsed, if it can be cached.
 
         `line` is its first line; `opening` and `closing` are its braces."""
-        lines = self._reader.lines_around(line)
+        lines = self._reader.source_lines(line)
         if lines is None or opening is None or opening.brace != "{" or closing is None:
             return
         if not opening.span.origin is closing.span.origin is line.span.origin:
@@ -168,20 +170,20 @@ class BlockFinder:
             return
         text = "\n".join(lines[start:end])
         definitions = self._reader.definitions if "$" in text else None
-        if _is_variable(text) or (definitions is not None and self._uses_variable(definitions)):
+        if _is_volatile(text) or (definitions is not None and self._has_volatile_definition(definitions)):
             return
-        self.texts[id(draft)] = BlockText(
+        self.cache_keys[id(draft)] = BlockText(
             lines[start], end - start, hash(tuple(lines[start:end])), definitions
         )
 
-    def _uses_variable(self, definitions: Definitions) -> bool:
-        """Return whether any definition has a word of `_VARIABLE`."""
+    def _has_volatile_definition(self, definitions: Definitions) -> bool:
+        """Return whether any definition has a word of `_VOLATILE`."""
         if self._last_search.definitions is not definitions:
             lines = (line for value in definitions.values() for line in value.lines)
-            self._last_search = _Search(definitions, is_volatile=any(map(_is_variable, lines)))
+            self._last_search = _Search(definitions, is_volatile=any(map(_is_volatile, lines)))
         return self._last_search.is_volatile
 
 
-def _is_variable(text: str) -> bool:
-    """Search for the words of `_VARIABLE`. A quick test for three substrings rules out nearly all texts."""
-    return any(word in text for word in ("$", "~", "include")) and _VARIABLE.search(text) is not None
+def _is_volatile(text: str) -> bool:
+    """Search for the words of `_VOLATILE`. A quick test for three substrings rules out nearly all texts."""
+    return any(word in text for word in ("$", "~", "include")) and _VOLATILE.search(text) is not None

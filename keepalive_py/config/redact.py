@@ -5,7 +5,7 @@ secrets too. A keyword that is secret in one block is therefore hidden in every 
 `auth_hmac`, and also the `key` of `SSL`. The value is also hidden after a word that looks like a mistyped
 secret keyword, or like another program's name for a password. The parser's messages use the same search.
 
-The search has two steps. `_as_keyword` rates how much each word looks like a secret keyword (`_Likeness`).
+The search has two steps. `_match_keyword` rates how much each word looks like a secret keyword (`_Likeness`).
 `_find_values` then decides by the word's position whether it counts, so that prose stays readable:
 
     pasword abc          hidden: a typo of a long keyword counts anywhere
@@ -30,8 +30,8 @@ __all__ = ["SECRET_KEYWORDS", "has_secret", "redact"]
 SECRET_KEYWORDS: Final = (
     "auth_pass", "header", "http_body", "http_header", "key", "password", "secret_option", "send", "url",
 )  # fmt: skip
-_USUAL_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
-_USUAL_ENDINGS: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
+_PASSWORD_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
+_PASSWORD_SUFFIXES: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
 # A keyword of at least this length is unmistakable. A word that begins with it is that keyword with its value
 # glued on, unless a `_` follows, as in `password_file`.
 _DISTINCT_LENGTH: Final = 8
@@ -99,7 +99,7 @@ class _Likeness(enum.Enum):
     FAINT = enum.auto()
     # A keyword that is also a word of prose, such as `key`. Counts except amid a comment or a quoted text.
     ORDINARY = enum.auto()
-    # A long keyword or a typo of it, or a word with one of _USUAL_ENDINGS. Counts anywhere.
+    # A long keyword or a typo of it, or a word with one of _PASSWORD_SUFFIXES. Counts anywhere.
     DISTINCT = enum.auto()
 
 
@@ -109,7 +109,7 @@ class _KeywordMatch(NamedTuple):
 
 
 @lru_cache(maxsize=4096)
-def _as_keyword(word: str) -> _KeywordMatch | None:
+def _match_keyword(word: str) -> _KeywordMatch | None:
     """Return None if the word resembles no secret keyword."""
     lowered = word.lower()
     for name in SECRET_KEYWORDS:
@@ -117,19 +117,19 @@ def _as_keyword(word: str) -> _KeywordMatch | None:
             if lowered.startswith(f"{name}_"):
                 return None
             return _KeywordMatch(len(name), _Likeness.DISTINCT)
-    if lowered in SECRET_KEYWORDS or lowered in _USUAL_NAMES:
+    if lowered in SECRET_KEYWORDS or lowered in _PASSWORD_NAMES:
         # A capitalized word such as "Key" is more likely the start of a sentence.
         return _KeywordMatch(len(word), _Likeness.FAINT if word.istitle() else _Likeness.ORDINARY)
-    meant = nearest(lowered, SECRET_KEYWORDS) or ""
-    if len(meant) >= _DISTINCT_LENGTH or lowered.endswith(_USUAL_ENDINGS):
+    nearest_keyword = nearest(lowered, SECRET_KEYWORDS) or ""
+    if len(nearest_keyword) >= _DISTINCT_LENGTH or lowered.endswith(_PASSWORD_SUFFIXES):
         return _KeywordMatch(len(word), _Likeness.DISTINCT)
-    return _KeywordMatch(len(word), _Likeness.FAINT) if meant else None
+    return _KeywordMatch(len(word), _Likeness.FAINT) if nearest_keyword else None
 
 
 def _find_values(text: str) -> Iterator[Span]:
     """Yield the start and end of each secret value in `text`."""
     for word in _WORD.finditer(text):
-        keyword = _as_keyword(word[0])
+        keyword = _match_keyword(word[0])
         if keyword is None:
             continue
         line_start = text.rfind("\n", 0, word.start()) + 1

@@ -17,7 +17,7 @@ from keepalive_py.config.schema.declarations import Keyword, keywords_of
 from keepalive_py.config.schema.value_types import Block, HostFile, HostInterface
 from keepalive_py.net import Address
 
-__all__ = ["PlacedAddress", "Reference", "ipv6_addresses", "own_interfaces", "references"]
+__all__ = ["InterfaceAddress", "Reference", "ipv6_addresses", "own_interfaces", "references"]
 
 
 class Reference(NamedTuple):
@@ -32,7 +32,7 @@ class Reference(NamedTuple):
     is_optional: bool = False
 
 
-class PlacedAddress(NamedTuple):
+class InterfaceAddress(NamedTuple):
     """An address that the daemon adds to an interface, or to a link that it creates on that interface."""
 
     address: Address
@@ -42,16 +42,14 @@ class PlacedAddress(NamedTuple):
     where: Span | None = None
 
 
-def ipv6_addresses(config: Config) -> Iterator[PlacedAddress]:
+def ipv6_addresses(config: Config) -> Iterator[InterfaceAddress]:
     """Yield the IPv6 addresses that the daemon adds to interfaces, which the host's settings can refuse.
 
     A range is represented by its first address."""
-    return (
-        placed for placed in _placed_addresses(config) if placed.address.version == 6 and placed.interface
-    )
+    return (entry for entry in _interface_addresses(config) if entry.address.version == 6 and entry.interface)
 
 
-def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
+def _interface_addresses(config: Config) -> Iterator[InterfaceAddress]:
     yield from _vrrp_addresses(config)
     yield from _announced_addresses(config)
     if _has_local_dataplane(config):
@@ -63,35 +61,39 @@ def _has_local_dataplane(config: Config) -> bool:
     return "dpvs" not in config.extensions and config.global_defs.net_namespace_ipvs is None
 
 
-def _vrrp_addresses(config: Config) -> Iterator[PlacedAddress]:
+def _vrrp_addresses(config: Config) -> Iterator[InterfaceAddress]:
     for instance in config.vrrp_instances.values():
         for line in (*instance.virtual_addresses, *instance.excluded_addresses):
             if line.is_tracked:  # with `no_track`, the instance works without the address
                 interface = line.interface or instance.interface
-                yield PlacedAddress(line.address, interface, f"vrrp_instance {instance.name}", instance.where)
+                yield InterfaceAddress(
+                    line.address, interface, f"vrrp_instance {instance.name}", instance.where
+                )
     for line in config.static_addresses:
         interface = line.interface or config.global_defs.default_interface
-        yield PlacedAddress(line.address, interface, "static_ipaddress")
+        yield InterfaceAddress(line.address, interface, "static_ipaddress")
 
 
-def _announced_addresses(config: Config) -> Iterator[PlacedAddress]:
+def _announced_addresses(config: Config) -> Iterator[InterfaceAddress]:
     announcers: tuple[Any, ...] = config.extensions.get("bgp_announcer", ())
     for block in announcers:
         for vip in block.vips:
-            yield PlacedAddress(vip.address, block.interface, "bgp_announcer", block.where)
+            yield InterfaceAddress(vip.address, block.interface, "bgp_announcer", block.where)
         for address, vs in _service_addresses(config):
             if address.version == 6 and any(address in prefix for prefix in block.prefixes):
-                yield PlacedAddress(address, block.interface, "bgp_announcer", vs.where)
+                yield InterfaceAddress(address, block.interface, "bgp_announcer", vs.where)
 
 
-def _fullnat_addresses(config: Config) -> Iterator[PlacedAddress]:
+def _fullnat_addresses(config: Config) -> Iterator[InterfaceAddress]:
     for address, vs in _service_addresses(config):
         if vs.vip_device:
-            yield PlacedAddress(address, vs.vip_device, "vip_bind_dev", vs.where)
+            yield InterfaceAddress(address, vs.vip_device, "vip_bind_dev", vs.where)
     for name, group in config.local_address_groups.items():
-        for span in group.addresses:
+        for address_range in group.addresses:
             # Only a range whose line names an interface (`LocalSpan`) has that attribute.
-            yield PlacedAddress(span.first, getattr(span, "interface", ""), f"local_address_group {name}")
+            yield InterfaceAddress(
+                address_range.first, getattr(address_range, "interface", ""), f"local_address_group {name}"
+            )
 
 
 def _service_addresses(config: Config) -> Iterator[tuple[Address, VirtualServer]]:
@@ -100,16 +102,16 @@ def _service_addresses(config: Config) -> Iterator[tuple[Address, VirtualServer]
             yield vs.endpoint.address, vs
         elif vs.group is not None:
             ranges = (member.addresses for member in config.groups[vs.group].members)
-            yield from ((span.first, vs) for span in ranges if span is not None)
+            yield from ((address_range.first, vs) for address_range in ranges if address_range is not None)
 
 
 def references(config: Config) -> Iterator[Reference]:
     """Yield each use of an interface or a file. The files with VRRP keys and BFD passwords are not included,
     because they have diagnostics of their own."""
-    places = {f"vrrp_instance {name}": instance.where for name, instance in config.vrrp_instances.items()}
+    positions = {f"vrrp_instance {name}": instance.where for name, instance in config.vrrp_instances.items()}
     for name, user in used_interfaces(config):
         # `user` reads like "vrrp_instance NAME, track_interface". The part before the comma names the block.
-        yield Reference("interface", name, user, places.get(user.partition(",")[0]))
+        yield Reference("interface", name, user, positions.get(user.partition(",")[0]))
     default = config.global_defs.default_interface
     if default != GlobalDefs().default_interface:
         yield Reference("interface", default, "default_interface")
@@ -119,17 +121,17 @@ def references(config: Config) -> Iterator[Reference]:
         user = f"track_file {file.name} without init_file"
         yield Reference("file", file.path, user, file.where, is_optional=file.init_value is not None)
     if config.ssl:
-        yield from _declared(config.ssl)
+        yield from _block_references(config.ssl)
     for blocks in config.extensions.values():
         for block in blocks:
-            yield from _declared(block)
+            yield from _block_references(block)
     for check in config.all_checks():
-        yield from _declared(check)
+        yield from _block_references(check)
     if _has_local_dataplane(config):
-        yield from _of_dataplane(config)
+        yield from _dataplane_references(config)
 
 
-def _of_dataplane(config: Config) -> Iterator[Reference]:
+def _dataplane_references(config: Config) -> Iterator[Reference]:
     """Yield the interfaces that the kernel's dataplanes need in this network namespace."""
     daemon = config.global_defs.lvs_sync_daemon
     if daemon is not None:
@@ -141,38 +143,40 @@ def _of_dataplane(config: Config) -> Iterator[Reference]:
         if vs.vip_device:
             yield Reference("interface", vs.vip_device, "vip_bind_dev", vs.where)
     for name, group in config.local_address_groups.items():
-        for span in group.addresses:
-            yield Reference("interface", getattr(span, "interface", ""), f"local_address_group {name}")
+        for address_range in group.addresses:
+            yield Reference(
+                "interface", getattr(address_range, "interface", ""), f"local_address_group {name}"
+            )
     blocks: tuple[Any, ...] = config.extensions.get("flowtable", ())
     for block in blocks:
         for name in block.interfaces:
             yield Reference("interface", name, "flowtable")
 
 
-def _declared(block: Any) -> Iterator[Reference]:
+def _block_references(block: Any) -> Iterator[Reference]:
     """Yield the values of the `HostFile` and `HostInterface` keywords of a block and of its inner blocks."""
-    for keyword in _referring(block.__class__):
+    for keyword in _host_keywords(block.__class__):
         value = getattr(block, keyword.into, None)
         if not value:
             continue
         entries = value if keyword.repeated else (value,)
         for entry in entries:
             if isinstance(keyword.kind, Block):
-                yield from _declared(entry)
+                yield from _block_references(entry)
             else:
                 kind = "file" if isinstance(keyword.kind, HostFile) else "interface"
                 yield Reference(kind, entry, keyword.name, getattr(block, "where", None))
 
 
 @cache
-def _referring(block: type) -> tuple[Keyword, ...]:
+def _host_keywords(block: type) -> tuple[Keyword, ...]:
     """Return the keywords of a block class that name a file or an interface, or contain a keyword that
     does."""
     return tuple(
         keyword
         for keyword in keywords_of(block)
         if isinstance(keyword.kind, HostFile | HostInterface)
-        or (isinstance(keyword.kind, Block) and _referring(keyword.kind.block))
+        or (isinstance(keyword.kind, Block) and _host_keywords(keyword.kind.block))
     )
 
 

@@ -34,18 +34,18 @@ __all__ = ["RepeatedServer", "RepeatedServers", "ServerCopies"]
 # A body with one of these cannot be a template, because the same text can mean something else in another
 # block: references, sequences, conditions, continued lines and includes. A `connect_ip` could equal the
 # template's own address, and a copy would then replace it wrongly by the address of the new server.
-_VARIABLE: Final = re.compile(r"[$~@\\]|include|connect_ip")
+_CONTEXT_DEPENDENT: Final = re.compile(r"[$~@\\]|include|connect_ip")
 # The first line of a block. The groups are the indentation, the address and the port.
-_HEAD: Final = re.compile(
+_FIRST_LINE: Final = re.compile(
     r"([ \t]{0,99})real_server[ \t]{1,99}([0-9a-fA-F.:]+)[ \t]{1,99}([1-9][0-9]*)[ \t]{0,99}\{[ \t\r]{0,99}"
 )
 _PORT_GROUP: Final = 3
 
 MAX_TEMPLATES: Final = 1000  # limits the memory if all blocks differ
 # Recording templates that never recur wastes time. So after MAX_MISSES blocks in a row without a matching
-# template, only every SAMPLE-th block is recorded, until a template matches again.
+# template, only every SAMPLE_INTERVAL-th block is recorded, until a template matches again.
 MAX_MISSES: Final = 16
-SAMPLE: Final = 61
+SAMPLE_INTERVAL: Final = 61
 
 
 class RepeatedServer(NamedTuple):
@@ -75,7 +75,7 @@ def _copy_draft(template: Draft, parent: Draft | None, where: Span) -> Draft:
     draft = Draft(template.block, template.title, where, template.diagnostics, template.head, parent)
     draft.in_extension = template.in_extension
     draft.context = template.context
-    draft.written = {name: _moved(span, where, line_offset) for name, span in template.written.items()}
+    draft.written = {name: _shift_span(span, where, line_offset) for name, span in template.written.items()}
     draft.values = {
         name: [_copy_inner(item, draft, where, line_offset) for item in value]
         if type(value) is list
@@ -87,11 +87,11 @@ def _copy_draft(template: Draft, parent: Draft | None, where: Span) -> Draft:
 
 def _copy_inner(item: Any, parent: Draft, where: Span, line_offset: int) -> Any:
     if isinstance(item, Draft) and item.where is not None:
-        return _copy_draft(item, parent, _moved(item.where, where, line_offset))
+        return _copy_draft(item, parent, _shift_span(item.where, where, line_offset))
     return item
 
 
-def _moved(span: Span, where: Span, line_offset: int) -> Span:
+def _shift_span(span: Span, where: Span, line_offset: int) -> Span:
     """Return the position `line_offset` lines further down, in the file of `where`."""
     return Span(where.origin, span.line + line_offset, span.column, span.end_column)
 
@@ -117,21 +117,21 @@ class RepeatedServers:
         """Return the consecutive real servers from `line` on that have a template, and skip their lines.
 
         If any is returned, the parser still has to consume the opening brace of the first."""
-        lines = self._reader.lines_around(line)
+        lines = self._reader.source_lines(line)
         if lines is None:
             return []
         origin = line.span.origin
         index = line.span.line - 1
-        method = _method(service)
+        method = _forwarding_method(service)
         family = service.values.get("family")
         servers: list[RepeatedServer] = []
         template = None
         template_port = ""
         while index < len(lines):
-            match = _HEAD.fullmatch(lines[index])
+            match = _FIRST_LINE.fullmatch(lines[index])
             if match is None:
                 break
-            indent, text, port = match.groups()
+            indent, address_text, port = match.groups()
             body_start = index + 1
             fits_last_template = (
                 template is not None
@@ -146,14 +146,14 @@ class RepeatedServers:
             if template is None or template.method != method:
                 break
             try:
-                address = parse_address(text)
+                address = parse_address(address_text)
             except ValueError:
                 break
             if family_of(address) is not family:
                 break
             where = Span(origin, index + 1, len(indent) + 1, match.end(_PORT_GROUP) + 1)
             head = Endpoint(address, template.draft.head.port)
-            servers.append(RepeatedServer(template.draft, head, f"real_server {text} {port}", where))
+            servers.append(RepeatedServer(template.draft, head, f"real_server {address_text} {port}", where))
             index += 1 + len(template.lines)
         if servers:
             self._misses = 0
@@ -163,21 +163,21 @@ class RepeatedServers:
     def remember(self, draft: Draft, line: LogicalLine, closing: LogicalLine | None) -> None:
         """Record a server that was parsed without a diagnostic as a template, if its body can be reused."""
         self._misses += 1
-        if self._misses > MAX_MISSES and self._misses % SAMPLE:
+        if self._misses > MAX_MISSES and self._misses % SAMPLE_INTERVAL:
             return
-        lines = self._reader.lines_around(line)
+        lines = self._reader.source_lines(line)
         if lines is None or closing is None or draft.where is None:
             return
-        match = _HEAD.fullmatch(lines[line.span.line - 1])
+        match = _FIRST_LINE.fullmatch(lines[line.span.line - 1])
         body = _lines_of_block(lines, line.span.line)
         if match is None or not _has_whole_lines(line, body, closing):
             return
-        if any(map(_VARIABLE.search, body)) or not _is_independent(draft):
+        if any(map(_CONTEXT_DEPENDENT.search, body)) or not _is_copyable(draft):
             return
         assert draft.parent is not None
         if len(self._templates) == MAX_TEMPLATES:
             self._templates.clear()
-        template = _Template(_copy_draft(draft, None, draft.where), body, _method(draft.parent))
+        template = _Template(_copy_draft(draft, None, draft.where), body, _forwarding_method(draft.parent))
         self._templates[match[_PORT_GROUP], *body] = template
 
 
@@ -190,11 +190,11 @@ def _has_whole_lines(first: LogicalLine, body: list[str], closing: LogicalLine) 
     )
 
 
-def _method(service: Draft) -> tuple[object, object]:
+def _forwarding_method(service: Draft) -> tuple[object, object]:
     return service.values.get("forwarding"), service.values.get("tunnel")
 
 
-def _is_independent(server: Draft) -> bool:
+def _is_copyable(server: Draft) -> bool:
     """Return whether copying a real server to another address and line gives a correct result.
 
     A script has a position of its own, which a copy would not update. Only network checks qualify, because
@@ -225,7 +225,7 @@ class _CheckModel(NamedTuple):
     values: dict[str, Any]  # by field name
 
 
-class _Model(NamedTuple):
+class _ServerModel(NamedTuple):
     """The fields of a finished real server and of its checks."""
 
     line: int
@@ -242,7 +242,7 @@ class ServerCopies:
 
     def __init__(self) -> None:
         self._settings: Mapping[str, Any] = {}
-        self._models: dict[Draft, _Model] = {}  # by template
+        self._models: dict[Draft, _ServerModel] = {}  # by template
 
     def use_settings(self, service: Draft) -> None:
         """Forget the servers if this virtual server has other settings than the last one."""
@@ -256,8 +256,8 @@ class ServerCopies:
 
     def add(self, template: Draft, server: RealServer) -> None:
         assert server.where is not None
-        checks = [_CheckModel(type(check), _values(check)) for check in server.checks]
-        self._models[template] = _Model(server.where.line, _values(server), checks)
+        checks = [_CheckModel(type(check), _field_values(check)) for check in server.checks]
+        self._models[template] = _ServerModel(server.where.line, _field_values(server), checks)
 
     def copy(self, repeated: RepeatedServer) -> RealServer | None:
         """Return the model of a repeated server, or None if its template has not been built yet."""
@@ -268,14 +268,14 @@ class ServerCopies:
         where = repeated.where
         line_offset = where.line - model.line
         checks = []
-        for kind, values in model.checks:
+        for block_class, values in model.checks:
             port = values["target"].port
             target = endpoint if port == endpoint.port else Endpoint(endpoint.address, port)
-            check_where = _moved(values["where"], where, line_offset)
-            checks.append(kind(**{**values, "target": target, "where": check_where}))
+            check_where = _shift_span(values["where"], where, line_offset)
+            checks.append(block_class(**{**values, "target": target, "where": check_where}))
         return RealServer(**{**model.values, "endpoint": endpoint, "checks": tuple(checks), "where": where})
 
 
-def _values(block: RealServer | CheckConfig) -> dict[str, Any]:
-    kind: Any = type(block)
-    return {name: getattr(block, name) for name in field_names(kind)}
+def _field_values(block: RealServer | CheckConfig) -> dict[str, Any]:
+    block_class: Any = type(block)
+    return {name: getattr(block, name) for name in field_names(block_class)}

@@ -65,7 +65,7 @@ def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
         return text
     forms: set[str] = set()
     for secret in filter(None, secrets):
-        forms.update((secret, _unquote(secret)))
+        forms.update((secret, _percent_decode(secret)))
     # Longest first, so that hiding a short secret does not break up a longer one that contains it.
     for form in sorted(forms, key=len, reverse=True):
         text = _hide_one(text, form, whole_words_only=len(form) < shortest_part)
@@ -76,11 +76,11 @@ def _hide_one(text: str, secret: str, *, whole_words_only: bool) -> str:
     parts = []
     copied_up_to = 0
     search_from = 0
-    while first_piece := _pattern(secret[: PIECE + OVERLAP]).search(text, search_from):
+    while first_piece := _piece_pattern(secret[: PIECE + OVERLAP]).search(text, search_from):
         search_from = first_piece.start() + 1
         if whole_words_only and _is_inside_word(text, *first_piece.span()):
             continue
-        end = _match_rest(secret, text, first_piece.end())
+        end = _match_later_pieces(secret, text, first_piece.end())
         if end is not None:
             parts += [text[copied_up_to : first_piece.start()], HIDDEN]
             copied_up_to = end
@@ -128,16 +128,16 @@ def secrets_of(value: Any) -> Iterator[str]:
                 yield from secrets_of(getattr(value, declared.name))
 
 
-def _unquote(secret: str) -> str:
+def _percent_decode(secret: str) -> str:
     """Decode the percent escapes of a URL."""
     data = re.sub(rb"%([0-9a-fA-F]{2})", lambda match: bytes([int(match[1], 16)]), Secret(secret).encode())
     return decode_text(data)
 
 
-def _match_rest(secret: str, text: str, position: int) -> int | None:
+def _match_later_pieces(secret: str, text: str, position: int) -> int | None:
     """Match the pieces after the first one at `position`. Return where the secret ends, or None."""
     for index in range(PIECE, len(secret), PIECE):
-        match = _pattern(secret[index : index + PIECE + OVERLAP]).match(text, position)
+        match = _piece_pattern(secret[index : index + PIECE + OVERLAP]).match(text, position)
         if match is None:
             return None
         position = match.end()
@@ -145,13 +145,13 @@ def _match_rest(secret: str, text: str, position: int) -> int | None:
 
 
 @lru_cache(maxsize=4096)
-def _pattern(characters: str) -> re.Pattern[str]:
+def _piece_pattern(characters: str) -> re.Pattern[str]:
     """Match the first PIECE characters, if the others follow."""
-    forms = [_forms(character) for character in characters]
+    forms = [_character_pattern(character) for character in characters]
     return re.compile(f"{''.join(forms[:PIECE])}(?={''.join(forms[PIECE:])})", re.IGNORECASE)
 
 
-def _forms(character: str) -> str:
+def _character_pattern(character: str) -> str:
     """Return a regular expression for one character, plain or escaped."""
     code = ord(character)
     # JSON writes a character beyond U+FFFF as a UTF-16 surrogate pair.

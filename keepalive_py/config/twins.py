@@ -28,28 +28,30 @@ def with_joint_checks(services: list[VirtualServer]) -> list[VirtualServer]:
     agree on its health."""
     counts = Counter(map(twin_key, services))
     # For each service and real server: its checks from all twins, by their identity.
-    joint: dict[Hashable, dict[Hashable, CheckConfig]] = {}
+    all_checks: dict[Hashable, dict[Hashable, CheckConfig]] = {}
     for vs in services:
         if counts[twin_key(vs)] <= 1:
             continue
         for rs in vs.real_servers:
-            checks = joint.setdefault((twin_key(vs), rs.endpoint), {})
+            checks = all_checks.setdefault((twin_key(vs), rs.endpoint), {})
             checks.update((check.reload_identity(), check) for check in rs.checks)
 
-    def completed(vs: VirtualServer, rs: RealServer) -> RealServer:
-        own = {check.reload_identity() for check in rs.checks}
-        more = [check for key, check in joint[twin_key(vs), rs.endpoint].items() if key not in own]
-        return replace(rs, checks=(*rs.checks, *more)) if more else rs
+    def with_all_checks(vs: VirtualServer, rs: RealServer) -> RealServer:
+        identities = {check.reload_identity() for check in rs.checks}
+        missing = [
+            check for key, check in all_checks[twin_key(vs), rs.endpoint].items() if key not in identities
+        ]
+        return replace(rs, checks=(*rs.checks, *missing)) if missing else rs
 
     result = []
     for vs in services:
-        if joint and counts[twin_key(vs)] > 1:
-            vs = replace(vs, real_servers=tuple(completed(vs, rs) for rs in vs.real_servers))
+        if all_checks and counts[twin_key(vs)] > 1:
+            vs = replace(vs, real_servers=tuple(with_all_checks(vs, rs) for rs in vs.real_servers))
         result.append(vs)
     return result
 
 
-class _Claim(NamedTuple):
+class _ServedRange(NamedTuple):
     """A range of addresses or firewall marks that a virtual server with a `name` serves."""
 
     first: int
@@ -63,58 +65,60 @@ def check_names(config: Config) -> Iterator[Diagnostic]:
 
     The summary does not contain the names, so a reload sees the same mistake even if a name has changed."""
     blocks = config.virtual_servers
-    claims: dict[Hashable, list[_Claim]] = {}
+    ranges: dict[Hashable, list[_ServedRange]] = {}
     for position, vs in enumerate(blocks):
         if vs.name is not None:
-            for scope, claim in _claims_of(vs, position, config):
-                claims.setdefault(scope, []).append(claim)
-    pairs: dict[tuple[int, int], _Claim] = {}
-    for comparable in claims.values():
-        for other_claim, claim in _overlaps(comparable, config):
-            earlier, later = sorted((other_claim.position, claim.position))
-            pairs.setdefault((earlier, later), claim)
-    for (earlier, later), claim in sorted(pairs.items()):
-        yield _two_names(blocks[earlier], blocks[later], claim)
+            for scope, served in _served_ranges(vs, position, config):
+                ranges.setdefault(scope, []).append(served)
+    pairs: dict[tuple[int, int], _ServedRange] = {}
+    for same_scope in ranges.values():
+        for other, served in _overlaps(same_scope, config):
+            earlier, later = sorted((other.position, served.position))
+            pairs.setdefault((earlier, later), served)
+    for (earlier, later), served in sorted(pairs.items()):
+        yield _two_names_warning(blocks[earlier], blocks[later], served)
 
 
-def _claims_of(vs: VirtualServer, position: int, config: Config) -> Iterator[tuple[Hashable, _Claim]]:
-    """Yield the claims of a virtual server, each with its scope. Only claims of one scope can collide.
+def _served_ranges(
+    vs: VirtualServer, position: int, config: Config
+) -> Iterator[tuple[Hashable, _ServedRange]]:
+    """Yield the ranges of a virtual server, each with its scope. Only ranges of one scope can collide.
 
     The scope of addresses is family, protocol and port. That of firewall marks is the family."""
     if vs.endpoint is not None:
         number = int(vs.endpoint.address)
         yield (
             (vs.endpoint.family, vs.protocol, vs.endpoint.port),
-            _Claim(number, number, position, vs.endpoint),
+            _ServedRange(number, number, position, vs.endpoint),
         )
     elif vs.fwmark is not None:
-        yield vs.family, _Claim(vs.fwmark, vs.fwmark, position)
+        yield vs.family, _ServedRange(vs.fwmark, vs.fwmark, position)
     elif vs.group is not None:
         for member in config.groups[vs.group].members:
             if member.addresses is None:
-                yield member.family or vs.family, _Claim(member.fwmark, member.fwmark, position)
+                yield member.family or vs.family, _ServedRange(member.fwmark, member.fwmark, position)
             else:
                 first = Endpoint(member.addresses.first, member.port)
-                claim = _Claim(int(first.address), int(member.addresses.last), position, first)
-                yield (first.family, vs.protocol, first.port), claim
+                served = _ServedRange(int(first.address), int(member.addresses.last), position, first)
+                yield (first.family, vs.protocol, first.port), served
 
 
-def _overlaps(claims: list[_Claim], config: Config) -> Iterator[tuple[_Claim, _Claim]]:
-    """Yield the pairs of overlapping claims in which the second claim adds a further name to a service.
+def _overlaps(ranges: list[_ServedRange], config: Config) -> Iterator[tuple[_ServedRange, _ServedRange]]:
+    """Yield the pairs of overlapping ranges in which the second one adds a further name to a service.
 
-    This sweeps over the claims in the order of their first address."""
-    # For each name, the earlier claim that ends last. It is dropped once it ends before the current claim.
-    by_name: dict[str | None, _Claim] = {}
-    for claim in sorted(claims, key=lambda other: other.first):
-        by_name = {name: other for name, other in by_name.items() if other.last >= claim.first}
-        name = config.virtual_servers[claim.position].name
+    This sweeps over the ranges in the order of their first address."""
+    # For each name, the earlier range that ends last. It is dropped once it ends before the current range.
+    by_name: dict[str | None, _ServedRange] = {}
+    for served in sorted(ranges, key=lambda other: other.first):
+        by_name = {name: other for name, other in by_name.items() if other.last >= served.first}
+        name = config.virtual_servers[served.position].name
         if by_name and name not in by_name:
-            yield next(iter(by_name.values())), claim
-        if name not in by_name or by_name[name].last < claim.last:
-            by_name[name] = claim
+            yield next(iter(by_name.values())), served
+        if name not in by_name or by_name[name].last < served.last:
+            by_name[name] = served
 
 
-def _two_names(earlier: VirtualServer, later: VirtualServer, shared: _Claim) -> Diagnostic:
+def _two_names_warning(earlier: VirtualServer, later: VirtualServer, shared: _ServedRange) -> Diagnostic:
     if later.group is not None and later.group == earlier.group:
         service = f"group {later.group}"
     elif shared.endpoint is None:

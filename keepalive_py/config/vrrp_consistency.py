@@ -68,9 +68,13 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
 
 def _instance_findings(instance: VrrpInstance, config: Config, vmac_users: dict[str, str]) -> list[Finding]:
     defs = config.global_defs
-    conflicts = [*_preemption(instance), *_packets(instance, defs), *_interfaces(instance)]
+    conflicts = [
+        *_preemption_conflicts(instance),
+        *_advert_conflicts(instance, defs),
+        *_interface_conflicts(instance),
+    ]
     if is_strict(instance, defs):
-        conflicts += _strict_mode(instance, defs)
+        conflicts += _strict_mode_conflicts(instance, defs)
     vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
     if vmac is not None:
         first_user = vmac_users.setdefault(vmac, instance.name)
@@ -79,7 +83,7 @@ def _instance_findings(instance: VrrpInstance, config: Config, vmac_users: dict[
     # A keyword that another line overrules does not count as ignored.
     findings = [Finding(text, ignores_setting=False) for text in conflicts]
     findings += ignored_weights(instance, config)
-    findings += [Finding(text, ignores_setting=True) for text in _beyond_version(instance, defs)]
+    findings += [Finding(text, ignores_setting=True) for text in _unsupported_by_version(instance, defs)]
     findings += unknown_services(instance, config)
     return findings
 
@@ -91,7 +95,7 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
         Family.INET: defs.vrrp_mcast_group4 or "224.0.0.18",
         Family.INET6: defs.vrrp_mcast_group6 or "ff02::12",
     }
-    first: dict[tuple[object, ...], str] = {}  # the first instance with each VRID, interface and path
+    first_users: dict[tuple[object, ...], str] = {}  # the first instance with each VRID, interface and path
     for instance in config.vrrp_instances.values():
         if not instance.is_complete:
             continue
@@ -102,7 +106,7 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
         others = set()
         for path in paths:
             key = (instance.virtual_router_id, instance.interface or instance.vrf, path)
-            others.add(first.setdefault(key, instance.name))
+            others.add(first_users.setdefault(key, instance.name))
         others.discard(instance.name)
         if others:
             text = (
@@ -114,13 +118,18 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
             )
 
 
-def _warning(text: str, where: Span | None, loses: bool = True) -> Diagnostic:
+def _warning(text: str, where: Span | None, ignores_setting: bool = True) -> Diagnostic:
     return Diagnostic(
-        Severity.WARNING, "vrrp-consistency", text, subject=where, exit_class=ExitClass.GENERAL, loses=loses
+        Severity.WARNING,
+        "vrrp-consistency",
+        text,
+        subject=where,
+        exit_class=ExitClass.GENERAL,
+        loses=ignores_setting,
     )
 
 
-def _preemption(instance: VrrpInstance) -> Iterator[str]:
+def _preemption_conflicts(instance: VrrpInstance) -> Iterator[str]:
     is_owner = priority_of(instance) == OWNER
     if instance.nopreempt and is_owner:
         yield "nopreempt has no effect with priority 255"
@@ -132,7 +141,7 @@ def _preemption(instance: VrrpInstance) -> Iterator[str]:
         yield "preempt_delay has no effect with nopreempt"
 
 
-def _beyond_version(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
+def _unsupported_by_version(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     """Yield the settings that the instance's version of VRRP cannot express."""
     version = version_of(instance, defs)
     interval = instance.advert_interval
@@ -144,7 +153,7 @@ def _beyond_version(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
         yield f"advert_int is rounded to 0.01 s, and {MAX_INTERVAL} s is the maximum"
 
 
-def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
+def _advert_conflicts(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     version = version_of(instance, defs)
     is_signed = instance.hmac is not None and instance.hmac.mode != "receive-only"
     is_ah = version == 2 and instance.authentication is not None and instance.authentication.type == "AH"
@@ -162,7 +171,7 @@ def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
         yield "there is no unicast_peer: adverts are multicast"
 
 
-def _interfaces(instance: VrrpInstance) -> Iterator[str]:
+def _interface_conflicts(instance: VrrpInstance) -> Iterator[str]:
     vmac = instance.virtual_mac
     if vmac is not None and instance.promote_secondaries:
         yield "promote_secondaries has no effect with use_vmac, which has it always"
@@ -176,7 +185,7 @@ def _interfaces(instance: VrrpInstance) -> Iterator[str]:
         yield "use_ipvlan needs an address"
 
 
-def _strict_mode(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
+def _strict_mode_conflicts(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     is_owner = priority_of(instance) == OWNER
     if instance.state is not None and (instance.state == "MASTER") != is_owner:
         yield "in strict mode, state MASTER stands for priority 255 only"

@@ -29,7 +29,7 @@ __all__ = ["Finding", "cleared_weights", "ignored_weights", "tracked_name", "tra
 
 ALWAYS_WEIGHTED: Final = ("interface", "process")
 DEFAULT_FILE_WEIGHT: Final = 1
-NO_OWNER: Final = "weights need priorities below 255"
+OWNER_ADVICE: Final = "weights need priorities below 255"
 
 
 class Tracker(NamedTuple):
@@ -52,13 +52,13 @@ def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config)
     """Return the trackers that count for an instance: its own, and those of its sync group.
 
     If both track an object, the group's tracker counts, unless the instance tracks it with weight 0."""
-    own = _written(instance, config)
-    if _restriction(instance, group):
-        own = filter(None, map(_restricted, own))
-    trackers = {(tracker.kind, tracker.name): tracker for tracker in own}
+    instance_trackers = _listed_trackers(instance, config)
+    if _restriction_advice(instance, group):
+        instance_trackers = filter(None, map(_restrict_weight, instance_trackers))
+    trackers = {(tracker.kind, tracker.name): tracker for tracker in instance_trackers}
     if group is not None:
         has_owner = _has_owner(group, config)
-        for tracker in _written(group, config):
+        for tracker in _listed_trackers(group, config):
             key = (tracker.kind, tracker.name)
             if key not in trackers or trackers[key].weight:
                 trackers[key] = tracker._replace(weight=0) if has_owner else tracker
@@ -68,24 +68,24 @@ def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config)
 def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[Finding]:
     """Yield a warning for each weight that does not count."""
     group = next((group for group in config.vrrp_groups.values() if instance.name in group.members), None)
-    reason = _restriction(instance, group)
+    reason = _restriction_advice(instance, group)
     if not reason:
         return
-    for tracker in _written(instance, config):
-        used = _restricted(tracker)
-        if used != tracker:
-            effect = "is ignored, because it has a weight" if used is None else "counts as with weight 0"
+    for tracker in _listed_trackers(instance, config):
+        effective = _restrict_weight(tracker)
+        if effective != tracker:
+            effect = "is ignored, because it has a weight" if effective is None else "counts as with weight 0"
             text = f"the tracked {tracker.kind} `{tracker.name}` {effect}; {reason}"
-            yield Finding(text, ignores_setting=used is None)
+            yield Finding(text, ignores_setting=effective is None)
 
 
 def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
     """Yield a warning for each weight of a sync group that does not count because of an address owner."""
     if not _has_owner(group, config):
         return
-    for tracker in _written(group, config):
+    for tracker in _listed_trackers(group, config):
         if tracker.weight:
-            yield f"the tracked {tracker.kind} `{tracker.name}` counts as with weight 0; {NO_OWNER}"
+            yield f"the tracked {tracker.kind} `{tracker.name}` counts as with weight 0; {OWNER_ADVICE}"
 
 
 def tracked_name(vs: VirtualServer) -> str:
@@ -102,12 +102,12 @@ def unknown_services(block: StateKeywords, config: Config) -> Iterator[Finding]:
     operator must be able to empty a pool."""
     for entry in block.track_service:
         if not _has_service(entry.name, config):
-            close = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
+            suggestion = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
             is_empty = entry.name in map(tracked_name, config.empty_services)
             if is_empty:
                 hint = "give it a real server, or `allow_empty`"
-            elif close:
-                hint = f"did you mean `{close}`?"
+            elif suggestion:
+                hint = f"did you mean `{suggestion}`?"
             else:
                 hint = "define it, or remove the line"
             text = f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}"
@@ -118,15 +118,15 @@ def _has_service(name: str, config: Config) -> bool:
     return name in map(tracked_name, config.virtual_servers)
 
 
-def _restriction(instance: VrrpInstance, group: SyncGroup | None) -> str:
+def _restriction_advice(instance: VrrpInstance, group: SyncGroup | None) -> str:
     """Return "" if the instance's own weights are not restricted, and otherwise the advice for the
     warning."""
     if group is not None and not group.tracking_weight:
         return f"track it in the group {group.name}, or give that sync_group_tracking_weight"
-    return NO_OWNER if priority_of(instance) == OWNER else ""
+    return OWNER_ADVICE if priority_of(instance) == OWNER else ""
 
 
-def _restricted(tracker: Tracker) -> Tracker | None:
+def _restrict_weight(tracker: Tracker) -> Tracker | None:
     """Return the tracker as it counts for an instance with restricted weights, or None if it is ignored."""
     if not tracker.weight or tracker.kind in ALWAYS_WEIGHTED:
         return tracker
@@ -139,7 +139,7 @@ def _has_owner(group: SyncGroup, config: Config) -> bool:
     return any(member is not None and priority_of(member) == OWNER for member in members)
 
 
-def _written(block: StateKeywords, config: Config) -> Iterator[Tracker]:
+def _listed_trackers(block: StateKeywords, config: Config) -> Iterator[Tracker]:
     """Yield the trackers that a block lists, without those whose object does not exist.
 
     If a line has no weight or `reverse`, that of the object's definition applies, such as its `vrrp_script`.

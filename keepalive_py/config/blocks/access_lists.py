@@ -16,7 +16,7 @@ from keepalive_py.config.blocks.virtual_server_group import read_range
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
-from keepalive_py.config.schema.value_types import Flag, Lines, Report, Word, only_word, words_of
+from keepalive_py.config.schema.value_types import Flag, Lines, Report, Word, first_argument, words_of
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import AddressRange, parse_address
 
@@ -67,25 +67,26 @@ class ClientLine(Kind):
         return str(value)
 
 
-def _made(head: str, entries: list[Any], report: Report) -> AccessList:
+def _build_list(head: str, entries: list[Any], report: Report) -> AccessList:
     return AccessList(head, tuple(entries))
 
 
-def _checked(access_list: AccessList, draft: Draft, loss: str, has_empty_include: bool) -> AccessList:
+def _check_complete(access_list: AccessList, draft: Draft, cause: str, has_empty_include: bool) -> AccessList:
     """Return the list, with the entry UNREAD if it may have lost lines.
 
-    The parser calls this after the block (see `Lines.checked`). `loss` says why lines may be lost, or is "".
-    """
+    The parser calls this after the block (see `Lines`). `cause` says why lines may be lost, or is ""."""
     # An allow list without entries admits everybody. That is not intended if its `include` matched no file.
     if has_empty_include and not access_list.entries and draft.title.startswith(ALLOW):
-        loss = loss or "its `include` matches no file"
-    if loss:
-        draft.report("incomplete-list", f"{draft.title} was not read whole: {loss}", NOT_SERVED)
-        access_list = replace(access_list, entries=(*access_list.entries, UNREAD), loss=loss)
+        cause = cause or "its `include` matches no file"
+    if cause:
+        draft.report("incomplete-list", f"{draft.title} was not read whole: {cause}", NOT_SERVED)
+        access_list = replace(access_list, entries=(*access_list.entries, UNREAD), loss=cause)
     return replace(access_list, where=access_list.where or draft.where)
 
 
-CLIENT_LINES: Final = Lines(ClientLine(), _made, head=Word(alone=True), keyed=True, checked=_checked)
+CLIENT_LINES: Final = Lines(
+    ClientLine(), _build_list, head=Word(alone=True), keyed=True, check_complete=_check_complete
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +94,7 @@ class ListNames(Kind):
     name: str = "names"
 
     def parse(self, line: LogicalLine) -> tuple[str, ...]:
-        only_word(line, "the name of a list")
+        first_argument(line, "the name of a list")
         return tuple(line.texts[1:])
 
     def write(self, value: tuple[str, ...]) -> str:

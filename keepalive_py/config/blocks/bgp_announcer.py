@@ -45,7 +45,7 @@ from keepalive_py.config.schema.value_types import (
     Switch,
     Text,
     Word,
-    only_word,
+    first_argument,
     words_of,
 )
 from keepalive_py.dataclasses import dataclass, field
@@ -79,7 +79,7 @@ class PrefixKind(Kind):
     name: str = "prefix"
 
     def parse(self, line: LogicalLine) -> Network:
-        text = only_word(line, "a prefix")
+        text = first_argument(line, "a prefix")
         try:
             return ip_network(text)
         except ValueError:
@@ -109,7 +109,7 @@ class RuleKind(Kind):
         return line.texts[3 if line.text(1) == "at_least" else 2 :]
 
     def parse(self, line: LogicalLine) -> QuorumRule:
-        word = only_word(line, self.name)
+        word = first_argument(line, self.name)
         if word == "auto":
             return QuorumRule(None)
         if word == "all":
@@ -144,7 +144,7 @@ class ServiceNameKind(Kind):
     name: str = "tcp|udp|sctp PORT | fwmark N"
 
     def parse(self, line: LogicalLine) -> ServiceName:
-        word = only_word(line, self.name).lower()
+        word = first_argument(line, self.name).lower()
         number = line.text(2) or ""
         if word == "fwmark":
             return ServiceName(fwmark=Integer(1).read(number, 2))
@@ -169,7 +169,7 @@ class RoutingDaemonKind(Kind):
     name: str = " | ".join(f"{name} [{location}]" for name, location in ROUTING_DAEMONS.items())
 
     def parse(self, line: LogicalLine) -> RoutingDaemon:
-        word = only_word(line, self.name)
+        word = first_argument(line, self.name)
         if word not in ROUTING_DAEMONS:
             meant = nearest(word, ROUTING_DAEMONS)
             raise BadValue(

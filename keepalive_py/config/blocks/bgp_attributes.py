@@ -9,7 +9,7 @@ from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind
-from keepalive_py.config.schema.value_types import only_word
+from keepalive_py.config.schema.value_types import first_argument
 from keepalive_py.dataclasses import dataclass, replace
 
 __all__ = [
@@ -59,7 +59,7 @@ class CommunityKind(Kind):
     is_large: bool = False
 
     def parse(self, line: LogicalLine) -> Community:
-        text = only_word(line, self.name)
+        text = first_argument(line, self.name)
         if line.text(2):
             raise BadValue(f"`{line.keyword}` takes one community", expected="a line for each")
         try:

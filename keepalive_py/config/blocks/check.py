@@ -310,8 +310,10 @@ def inherit(block: type, values: dict[str, Any], outer: Sequence[Mapping[str, An
 
     An inheritable field comes from the first mapping in `outer` that has it. Otherwise a field gets the value
     in the class's `DEFAULTS`, or else the default of its keyword."""
-    later: list[tuple[str, str]] = []  # fields whose default is another field, which may not be set yet
-    for name, inherits, value in _defaults(block):
+    same_as_fields: list[
+        tuple[str, str]
+    ] = []  # fields whose default is another field, which may not be set yet
+    for name, inherits, value in _field_defaults(block):
         if name in values:
             continue
         if inherits:
@@ -320,10 +322,10 @@ def inherit(block: type, values: dict[str, Any], outer: Sequence[Mapping[str, An
                     value = outer_values[name]
                     break
         if isinstance(value, SameAs):
-            later.append((name, value.field))
+            same_as_fields.append((name, value.field))
         elif value is not UNSET:
             values[name] = value
-    for name, other in later:
+    for name, other in same_as_fields:
         values[name] = values[other]
 
 
@@ -334,16 +336,16 @@ class _FieldDefault(NamedTuple):
 
 
 @cache
-def _defaults(block: type) -> tuple[_FieldDefault, ...]:
-    own: dict[str, Any] = {}
+def _field_defaults(block: type) -> tuple[_FieldDefault, ...]:
+    class_defaults: dict[str, Any] = {}
     for owner in reversed(block.__mro__):
-        own.update(vars(owner).get("DEFAULTS", {}))
+        class_defaults.update(vars(owner).get("DEFAULTS", {}))
     fields = field_names(block)
     return tuple(
         _FieldDefault(
             name=keyword.into,
             inherits=keyword.inherit and keyword.name not in getattr(block, "WITHOUT", ()),
-            value=own.get(keyword.into, keyword.default),
+            value=class_defaults.get(keyword.into, keyword.default),
         )
         for keyword in keywords_of(block)
         if keyword.into in fields

@@ -24,7 +24,7 @@ from keepalive_py.config.blocks.control import UrlKind
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
-from keepalive_py.config.schema.value_types import HostFile, Integer, Seconds, Text, only_word
+from keepalive_py.config.schema.value_types import HostFile, Integer, Seconds, Text, first_argument
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import parse_address
 
@@ -42,7 +42,7 @@ class KeyName(Kind):
     name: str = "NAME"
 
     def parse(self, line: LogicalLine) -> str:
-        text = only_word(line, self.name)
+        text = first_argument(line, self.name)
         if not NAME.fullmatch(text):
             raise BadValue(f"`{text}` is not a valid name", expected="up to 64 letters, digits and . _ -")
         return text

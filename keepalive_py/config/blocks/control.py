@@ -33,7 +33,7 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Text,
     Word,
-    only_word,
+    first_argument,
 )
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass, field
@@ -50,15 +50,15 @@ class EndpointKind(Kind):
     name: str = "ADDRESS:PORT"
 
     def parse(self, line: LogicalLine) -> Endpoint:
-        head, _, port = only_word(line, self.name).rpartition(":")
+        head, _, port = first_argument(line, self.name).rpartition(":")
         if line.text(2) is not None:
-            head = only_word(line, self.name)
+            head = first_argument(line, self.name)
             port = line.text(2) or ""
         try:
             address = parse_address(head.removeprefix("[").removesuffix("]"))
         except ValueError:
             raise BadValue(
-                f"`{only_word(line, self.name)}` is not an address with a port",
+                f"`{first_argument(line, self.name)}` is not an address with a port",
                 expected="an address such as 192.0.2.1:9443 or [2001:db8::1]:9443",
             ) from None
         return Endpoint(address, Integer(1, 65535).read(port, 1))
@@ -73,7 +73,7 @@ class UrlKind(Kind):
     name: str = "http(s) URL"
 
     def parse(self, line: LogicalLine) -> str:
-        text = only_word(line, self.name)
+        text = first_argument(line, self.name)
         try:
             parts = urlsplit(text)
             # Reading `parts.port` raises ValueError for an invalid port. It is None if the URL has no port.

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.blocks.real_server import RealServer
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, extra_keyword, keyword
-from keepalive_py.config.schema.value_types import Block, Integer, Seconds, literal_address, only_word
+from keepalive_py.config.schema.value_types import Block, Integer, Seconds, first_argument, literal_address
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Endpoint, Family, family_of
 from keepalive_py.text import encode_text
@@ -61,7 +61,7 @@ class PoolHead(Kind):
     name: str = "name [port]"
 
     def parse(self, line: LogicalLine) -> PoolName:
-        name = _read_name(only_word(line, "a DNS name"))
+        name = _read_name(first_argument(line, "a DNS name"))
         port = line.text(2)
         if port is None:
             return PoolName(name, 0)
@@ -91,7 +91,7 @@ class NetworkKind(Kind):
     name: str = "IP[/length]"
 
     def parse(self, line: LogicalLine) -> Network:
-        text = only_word(line, "a network")
+        text = first_argument(line, "a network")
         address = literal_address(text.partition("/")[0])
         try:
             network = ip_network(text, strict=False)
@@ -110,7 +110,7 @@ class NameServerKind(Kind):
     name: str = "IP [port]"
 
     def parse(self, line: LogicalLine) -> Endpoint:
-        address = literal_address(only_word(line, "an IP address"))
+        address = literal_address(first_argument(line, "an IP address"))
         port = line.text(2)
         # dig and dnsmasq write ADDRESS#PORT, but here `#` begins a comment, so port 53 would be used
         # silently. Refuse that spelling, unless the port is 53 anyway.
@@ -128,7 +128,7 @@ class Percent(Integer):
     """A percentage, written as `20` or `20%`."""
 
     def parse(self, line: LogicalLine) -> int:
-        text = only_word(line, f"a number {self.range}")
+        text = first_argument(line, f"a number {self.range}")
         return self.read(text.removesuffix("%") or text)
 
 

@@ -18,7 +18,7 @@ from keepalive_py.config.schema.value_types import (
     Interface,
     Seconds,
     Word,
-    only_word,
+    first_argument,
 )
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, parse_address
@@ -40,7 +40,7 @@ class AgentAddress(Kind):
     name: str = "http://HOST:PORT | unix:PATH"
 
     def parse(self, line: LogicalLine) -> str:
-        text = only_word(line, self.name)
+        text = first_argument(line, self.name)
         # The second test refuses a scheme with nothing after it.
         if not text.startswith(SCHEMES) or text in SCHEMES:
             raise BadValue(f"`{text}` is not the address of an agent", expected=self.name)
@@ -79,7 +79,7 @@ class AddressLine(Kind):
     name: str = "IP/LENGTH [dev NAME]"
 
     def parse(self, line: LogicalLine) -> DpvsAddress:
-        text = only_word(line, self.name)
+        text = first_argument(line, self.name)
         try:
             interface = ip_interface(text)
         except ValueError:
@@ -100,7 +100,7 @@ class RouteLine(Kind):
     name: str = "NETWORK | default via IP [dev NAME]"
 
     def parse(self, line: LogicalLine) -> DpvsRoute:
-        target = only_word(line, self.name)
+        target = first_argument(line, self.name)
         if line.text(2) != "via":
             raise BadValue("the route has no gateway", expected=self.name)
         try:

@@ -82,9 +82,9 @@ class ServerHead(Kind):
             raise BadValue(f"`{address}` is not an IP address", expected=expected, code="bad-address")
         # Port and address can each be invalid and still have a substitute, such as 80 for `80;`. `used_as`
         # turns that substitute into a whole endpoint, so that the server is reported but kept.
-        with used_as(lambda used: Endpoint(first_address(address), used)):
+        with used_as(lambda substitute: Endpoint(first_address(address), substitute)):
             number = 0 if port is None else read_port(port, 2)
-        with used_as(lambda used: Endpoint(used, number)):
+        with used_as(lambda substitute: Endpoint(substitute, number)):
             return Endpoint(read_address(address), number)
 
     def write(self, value: Endpoint) -> str:

@@ -52,8 +52,8 @@ from keepalive_py.config.schema.value_types import (
     Integer,
     Seconds,
     Text,
+    first_argument,
     literal_address,
-    only_word,
     words_of,
 )
 from keepalive_py.dataclasses import dataclass, field
@@ -97,7 +97,7 @@ class SourceOfModule(Kind):
     name: str = "modprobe [NAME] | file PATH | dkms [NAME] | program"
 
     def parse(self, line: LogicalLine) -> Source:
-        word = only_word(line, self.name)
+        word = first_argument(line, self.name)
         where = line.text(2) or ""
         try:
             kind = SourceKind(word)
@@ -133,7 +133,7 @@ class ParameterKind(Kind):
     name: str = "NAME VALUE"
 
     def parse(self, line: LogicalLine) -> Parameter:
-        name = only_word(line, self.name)
+        name = first_argument(line, self.name)
         value = line.text(2)
         if not _PARAMETER.fullmatch(name):
             raise BadValue(f"`{name}` is not the name of a parameter", expected=self.name)
@@ -152,7 +152,7 @@ class LayoutNames(Kind):
     name: str = f"{' | '.join(LAYOUT_NAMES)} ... | {NO_LAYOUT}"
 
     def parse(self, line: LogicalLine) -> tuple[str, ...]:
-        only_word(line, self.name)
+        first_argument(line, self.name)
         words = [word.text for word in line.words[1:]]
         if words == [NO_LAYOUT]:
             return ()
@@ -179,7 +179,7 @@ class ModuleName(Kind):
     name: str = "NAME"
 
     def parse(self, line: LogicalLine) -> str:
-        text = only_word(line, "the name of a kernel module")
+        text = first_argument(line, "the name of a kernel module")
         if not _MODULE.fullmatch(text):
             raise BadValue(
                 f"`{text}` is not the name of a kernel module",
@@ -195,7 +195,7 @@ class ListenAddress(Kind):
     name: str = "ADDRESS PORT"
 
     def parse(self, line: LogicalLine) -> Endpoint:
-        address = literal_address(only_word(line, self.name))
+        address = literal_address(first_argument(line, self.name))
         return Endpoint(address, Integer(1, 65535).read(line.text(2) or "", 2))
 
     def write(self, value: Endpoint) -> str:

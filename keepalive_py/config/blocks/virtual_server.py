@@ -56,7 +56,7 @@ from keepalive_py.config.schema.value_types import (
     Switch,
     Text,
     Word,
-    only_word,
+    first_argument,
 )
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -86,7 +86,7 @@ class ServiceHead(Kind):
     name: str = "IP [port] | fwmark N | group NAME"
 
     def parse(self, line: LogicalLine) -> Service:
-        word = only_word(line, self.name)
+        word = first_argument(line, self.name)
         if word == "match":
             raise BadValue("SNAT services of DPVS (`match`) are not served here", code="dpvs-match")
         if word not in ("fwmark", "group"):
@@ -176,12 +176,12 @@ def read_granularity(text: str, draft: Draft) -> IPv4Address | int:
 
 def _inet_aton(text: str) -> IPv4Address:
     """Read an address as inet_aton(3) does: `24` is 0.0.0.24, `1.2.3` is 1.2.0.3."""
-    *firsts, last = text.split(".")
+    *leading_parts, last = text.split(".")
     try:
-        numbers = [_c_number(part) for part in firsts]
+        numbers = [_c_number(part) for part in leading_parts]
         tail = _c_number(last)
-        room = 4 - len(numbers)
-        if room < 1 or any(number > 255 for number in numbers) or tail >= 256**room:
+        tail_bytes = 4 - len(numbers)
+        if tail_bytes < 1 or any(number > 255 for number in numbers) or tail >= 256**tail_bytes:
             raise ValueError
     except ValueError:
         raise BadValue(f"`{text}` is not a netmask", expected="255.255.255.0", code="bad-address") from None

@@ -93,11 +93,11 @@ def read_range(text: str, word: int = 0) -> AddressRange:
     if not dash:
         return AddressRange(first, first)
     if re.search(r"[.:]", last_text):
-        return _ordered(first, literal_address(last_text, word), text, word)
+        return _ascending_range(first, literal_address(last_text, word), text, word)
     return _read_short_range(first, last_text, text, word)
 
 
-def _ordered(first: Address, last: Address, text: str, word: int) -> AddressRange:
+def _ascending_range(first: Address, last: Address, text: str, word: int) -> AddressRange:
     if first.version != last.version or int(last) < int(first):
         raise BadValue(f"`{text}` does not go from a lower to a higher address", word=word, code="bad-range")
     return AddressRange(first, last)
@@ -150,7 +150,7 @@ class MemberLine(Kind):
         addresses = read_range(line.words[0].text)
         port = line.text(1)
         fits = int(addresses.last) - int(addresses.first) < MAX_SERVICES
-        with used_as(lambda used: GroupMember(addresses, used, where=line.span)):
+        with used_as(lambda substitute: GroupMember(addresses, substitute, where=line.span)):
             if port is None:
                 number = 0
             elif fits:
@@ -161,14 +161,14 @@ class MemberLine(Kind):
                 number = PORT.read(port, 1)
         if fits:
             return GroupMember(addresses, number, where=line.span)
-        fewer = AddressRange(addresses.first, addresses.first + (MAX_SERVICES - 1))
+        truncated = AddressRange(addresses.first, addresses.first + (MAX_SERVICES - 1))
         raise BadValue(
             f"{addresses} are more than {MAX_SERVICES} addresses",
             word=0,
             code="range-too-large",
             exit_class=None,
-            used=GroupMember(fewer, number, where=line.span),
-            notes=(f"{fewer} is used",),
+            used=GroupMember(truncated, number, where=line.span),
+            notes=(f"{truncated} is used",),
         )
 
     def _fwmark(self, line: LogicalLine) -> GroupMember:
@@ -212,8 +212,8 @@ class LocalLine(Kind):
         return str(value)
 
 
-def made_group(head: str, members: list[Any], report: Report) -> VirtualServerGroup | None:
-    """Build a `virtual_server_group` from its lines, or return None to drop it (see `Lines.made`)."""
+def _build_group(head: str, members: list[Any], report: Report) -> VirtualServerGroup | None:
+    """Build a `virtual_server_group` from its lines, or return None to drop it (see `Lines.build`)."""
     families = {member.addresses.family for member in members if member.addresses}
     if not members:
         report("empty-group", f"virtual_server_group {head} has no lines: it is removed")
@@ -227,12 +227,12 @@ def made_group(head: str, members: list[Any], report: Report) -> VirtualServerGr
     return VirtualServerGroup(head, tuple(members), members[0].where)
 
 
-def made_local_group(head: str, ranges: list[Any], report: Report) -> LocalAddressGroup | None:
+def _build_local_group(head: str, ranges: list[Any], report: Report) -> LocalAddressGroup | None:
     if not ranges:
         report("empty-group", f"local_address_group {head} has no lines: it is removed")
         return None
     return LocalAddressGroup(head, tuple(ranges))
 
 
-GROUP_LINES: Final = Lines(MemberLine(), made_group, head=Word(alone=True), keyed=True)
-LOCAL_LINES: Final = Lines(LocalLine(), made_local_group, head=Word(alone=True), keyed=True)
+GROUP_LINES: Final = Lines(MemberLine(), _build_group, head=Word(alone=True), keyed=True)
+LOCAL_LINES: Final = Lines(LocalLine(), _build_local_group, head=Word(alone=True), keyed=True)

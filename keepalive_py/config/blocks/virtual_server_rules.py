@@ -20,7 +20,7 @@ from keepalive_py.config.blocks.virtual_server_group import LocalAddressGroup, V
 from keepalive_py.config.keywords.clients import resolve_clients
 from keepalive_py.config.keywords.failover import check_failover
 from keepalive_py.config.keywords.forwarding import Forwarding, Tunnel
-from keepalive_py.config.keywords.fullnat import check_sources, resolve_local_addresses
+from keepalive_py.config.keywords.fullnat import bind_checks_to_local_addresses, resolve_local_addresses
 from keepalive_py.config.keywords.service_flags import SchedulerFlag
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.repeated_servers import RepeatedServer, ServerCopies
@@ -30,7 +30,7 @@ from keepalive_py.net import Endpoint, Family, Protocol
 
 __all__ = ["BuildContext", "build_virtual_server"]
 
-NATS: Final = (Forwarding.NAT, Forwarding.FNAT)  # methods that can change the port
+NAT_METHODS: Final = (Forwarding.NAT, Forwarding.FNAT)  # methods that can change the port
 NAT64_NEEDS: Final = "NAT64 needs FNAT, `--dataplane dpvs` and a `dpvs { }` block"
 
 
@@ -135,7 +135,9 @@ def _resolve_fullnat(draft: Draft, context: BuildContext) -> None:
         # `check_via_service` only prefers a local address as the source of checks. The explicit keyword
         # requires it.
         is_optional = not values.get("check_from_local_address")
-        values["real_servers"] = list(check_sources(values["real_servers"], local, is_optional=is_optional))
+        values["real_servers"] = list(
+            bind_checks_to_local_addresses(values["real_servers"], local, is_optional=is_optional)
+        )
 
 
 def _build_servers(
@@ -152,15 +154,15 @@ def _build_servers(
     endpoints equal, so they are looked for again."""
     servers: dict[Endpoint, RealServer] = {}
     copies.use_settings(service)
-    for repeated in drafts:
-        if isinstance(repeated, RepeatedServer):
-            copy = copies.copy(repeated)
+    for parsed in drafts:
+        if isinstance(parsed, RepeatedServer):
+            copy = copies.copy(parsed)
             if copy is not None and copy.endpoint not in servers:
                 servers[copy.endpoint] = copy
                 continue
-            draft = repeated.draft(service)
+            draft = parsed.draft(service)
         else:
-            draft = repeated
+            draft = parsed
         count_before = draft.diagnostics.count
         server = build_real_server(draft, service.values, context.server_defaults)
         server = _repair_port(draft, server, service, group)
@@ -169,23 +171,23 @@ def _build_servers(
             summary = f"{draft.title} is {server.endpoint}, like one above: left out"
             draft.warn("duplicate", summary, note, drops_block=True)
         servers.setdefault(server.endpoint, server)
-        if isinstance(repeated, RepeatedServer) and draft.diagnostics.count == count_before:
-            copies.add(repeated.template, server)
+        if isinstance(parsed, RepeatedServer) and draft.diagnostics.count == count_before:
+            copies.add(parsed.template, server)
     return list(servers.values())
 
 
 def _without_nat64(servers: list[Any]) -> list[Any]:
     """Report and drop the servers that would need NAT64. `RealServer.check_against_service` has marked
     them."""
-    kept = []
+    accepted = []
     for server in servers:
         address = server.values.get("nat64_address") if isinstance(server, Draft) else None
         if address:
             summary = f"{address} is not of the virtual server's family"
             server.report("family", summary, f"the server is left out: {NAT64_NEEDS}", drops_block=True)
         else:
-            kept.append(server)
-    return kept
+            accepted.append(server)
+    return accepted
 
 
 def _is_nat64(draft: Draft, group: VirtualServerGroup | None) -> bool:
@@ -332,7 +334,7 @@ def _repair_port(
     - Otherwise the server gets the port of the service, if it has no port or uses DR or TUN.
     """
     port = server.endpoint.port
-    can_change = server.forwarding in NATS
+    can_change = server.forwarding in NAT_METHODS
     if group is not None:
         ports = {member.port for member in group.members if member.addresses}
         if not can_change and port and ports - {port}:
@@ -411,11 +413,11 @@ def _build_sorry_server(draft: Draft, group: VirtualServerGroup | None) -> Sorry
     # line, and `sorry_server_lvs_method`.
     method = {"forwarding": values["forwarding"], "tunnel": values.get("tunnel", Tunnel())}
     method.update(values["sorry_inherited"])
-    own = values.get("sorry_method")
-    if own is not None:
-        method["forwarding"] = own.forwarding
-        if own.tunnel is not None:
-            method["tunnel"] = own.tunnel
+    explicit = values.get("sorry_method")
+    if explicit is not None:
+        method["forwarding"] = explicit.forwarding
+        if explicit.tunnel is not None:
+            method["tunnel"] = explicit.tunnel
     endpoint = Endpoint(endpoint.address, _sorry_port(draft, endpoint.port, method["forwarding"], group))
     inhibit = _sorry_inhibit(draft, endpoint)
     return SorryServer(endpoint, inhibit=inhibit, where=draft.written.get("sorry_endpoint"), **method)
@@ -426,7 +428,7 @@ def _sorry_port(draft: Draft, port: int, forwarding: Forwarding, group: VirtualS
     service = draft.head.endpoint
     if port == 0:
         return service.port if service else 0
-    if forwarding in NATS or (service and service.port == port):
+    if forwarding in NAT_METHODS or (service and service.port == port):
         return port
     if group is not None and all(member.port == port for member in group.members if member.addresses):
         return 0
@@ -434,14 +436,14 @@ def _sorry_port(draft: Draft, port: int, forwarding: Forwarding, group: VirtualS
         cleared = f"with a fwmark the sorry server has no port for {forwarding.value}: it is cleared"
         draft.report("fwmark-port", cleared, field="sorry_endpoint")
         return 0
-    used = service.port if service else 0
+    service_port = service.port if service else 0
     draft.report(
         "ports-differ",
-        f"{forwarding.value} cannot change the port of the sorry server: {used} is used",
+        f"{forwarding.value} cannot change the port of the sorry server: {service_port} is used",
         field="sorry_endpoint",
         may_recur=True,
     )
-    return used
+    return service_port
 
 
 def _sorry_inhibit(draft: Draft, endpoint: Endpoint) -> bool:

@@ -27,7 +27,7 @@ __all__ = [
     "LIMITED_KEYWORDS",
     "FullnatKeywords",
     "ProxyProtocolKind",
-    "check_sources",
+    "bind_checks_to_local_addresses",
     "resolve_local_addresses",
 ]
 
@@ -211,7 +211,7 @@ def _clear_one_packet(draft: Draft) -> None:
         draft.values["scheduler_flags"] = flags & ~SchedulerFlag.ONE_PACKET
 
 
-def check_sources(
+def bind_checks_to_local_addresses(
     servers: Sequence[RealServer], group: LocalAddressGroup, *, is_optional: bool = False
 ) -> Iterator[RealServer]:
     """Yield the servers, with a local address as the source (`bindto`) of each network check of a FNAT

@@ -11,7 +11,7 @@ from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, extra_keyword, keyword
-from keepalive_py.config.schema.value_types import Integer, Seconds, only_word
+from keepalive_py.config.schema.value_types import Integer, Seconds, first_argument
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["COUNT_DEFAULTS", "FALL", "RISE", "Failures", "GuardKeywords", "Percentage"]
@@ -30,7 +30,7 @@ class Percentage(Kind):
     name: str = "percent % | fraction 0..1"
 
     def parse(self, line: LogicalLine) -> int:
-        text = only_word(line, "a share such as 50% or 0.5")
+        text = first_argument(line, "a share such as 50% or 0.5")
         value = self._percent(text)
         if value is None or value > 100:
             raise BadValue(

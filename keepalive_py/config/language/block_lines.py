@@ -22,11 +22,11 @@ __all__ = ["BlockLines"]
 class BlockLines:
     """An iterator over logical lines, with one line of lookahead.
 
-    `depth` counts the open braces of the text. `open` has the blocks that the parser is in; the parser itself
-    pushes and pops them. The two differ after an unknown block, or a stray or missing `{`. `is_out_of_sync`
-    is set until they agree again, and suppresses the follow-up errors meanwhile:
+    `depth` counts the open braces of the text. `open_blocks` has the blocks that the parser is in; the parser
+    itself pushes and pops them. The two differ after an unknown block, or a stray or missing `{`.
+    `is_out_of_sync` is set until they agree again, and suppresses the follow-up errors meanwhile:
 
-        after the line                 depth  len(open)  is_out_of_sync
+        after the line                 depth  blocks     is_out_of_sync
         virtual_server 10.0.0.1 80 {   1      1          no
             rael_server 10.0.0.2 80 {  2      1          yes, and the unknown block is reported
             }                          1      0          yes
@@ -38,7 +38,7 @@ class BlockLines:
     def __init__(self, lines: Iterable[LogicalLine], reporter: ParserDiagnostics) -> None:
         self.reporter = reporter
         self.depth = 0
-        self.open: list[Draft] = []
+        self.open_blocks: list[Draft] = []
         # The blocks that were still open at the end of the text. It is None until the end is reached.
         self.open_at_end: tuple[Draft, ...] | None = None
         self.is_out_of_sync = False
@@ -58,9 +58,9 @@ class BlockLines:
             return line
         line = next(self._lines, None)
         if line is None and self.open_at_end is None:
-            self.open_at_end = tuple(self.open)
+            self.open_at_end = tuple(self.open_blocks)
         if line is not None and line.brace:
-            self._count(line)
+            self._count_brace(line)
         return line
 
     def peek(self) -> LogicalLine | None:
@@ -79,9 +79,9 @@ class BlockLines:
     @property
     def is_top_level(self) -> bool:
         """Whether the next line is outside of all blocks."""
-        return not (self.depth or self.open or self.is_out_of_sync)
+        return not (self.depth or self.open_blocks or self.is_out_of_sync)
 
-    def _count(self, line: LogicalLine) -> None:
+    def _count_brace(self, line: LogicalLine) -> None:
         self.last_brace = line
         if self.depth == 0:
             self.outermost_brace = line.span
@@ -140,7 +140,7 @@ class BlockLines:
 
     def recover(self, line: LogicalLine) -> None:
         """Clear `is_out_of_sync` if braces and blocks agree again at `line`."""
-        if self.depth != len(self.open) or line.brace:
+        if self.depth != len(self.open_blocks) or line.brace:
             return
         self.is_out_of_sync = False
         if self._lost_lines:

@@ -163,7 +163,7 @@ class Diagnostics:
     closing diagnostic ("and N more"), which has their worst severity and exit class.
     """
 
-    kept: list[Diagnostic] = field(default_factory=list)
+    listed: list[Diagnostic] = field(default_factory=list)
     count: int = 0  # including the diagnostics that are not kept
     # The latest warning or error, and the number of wildcard includes without a match, which are no problem
     # by themselves. `LostLines` compares both before and after an access list.
@@ -171,7 +171,7 @@ class Diagnostics:
     empty_includes: int = 0
     # The source lines that may hold a secret, by file and line number. No output shows them.
     secret_lines: set[tuple[str, int]] = field(default_factory=set)
-    _seen: dict[FileAndCode, int] = field(default_factory=dict)
+    _counts: dict[FileAndCode, int] = field(default_factory=dict)
     _overflows: dict[FileAndCode, _Overflow] = field(default_factory=dict)
 
     def add(self, diagnostic: Diagnostic) -> None:
@@ -179,9 +179,9 @@ class Diagnostics:
         if diagnostic.severity is not Severity.NOTE:
             self.last = diagnostic
         key = (diagnostic.subject.file if diagnostic.subject else "", diagnostic.code)
-        self._seen[key] = self._seen.get(key, 0) + 1
-        if self._seen[key] <= MAX_OF_A_KIND:
-            self.kept.append(diagnostic)
+        self._counts[key] = self._counts.get(key, 0) + 1
+        if self._counts[key] <= MAX_OF_A_KIND:
+            self.listed.append(diagnostic)
             return
         if key not in self._overflows:
             self._overflows[key] = _Overflow(diagnostic)
@@ -192,12 +192,12 @@ class Diagnostics:
             self.add(diagnostic)
 
     def __iter__(self) -> Iterator[Diagnostic]:
-        yield from map(self._marked, self.kept)
+        yield from map(self._mark_if_secret, self.listed)
         for key, overflow in self._overflows.items():
-            omitted = tuple(map(self._marked, overflow.examples.values()))
-            yield self._marked(_and_more(overflow.worst, self._seen[key] - MAX_OF_A_KIND, omitted))
+            omitted = tuple(map(self._mark_if_secret, overflow.examples.values()))
+            yield self._mark_if_secret(_and_more(overflow.worst, self._counts[key] - MAX_OF_A_KIND, omitted))
 
-    def _marked(self, diagnostic: Diagnostic) -> Diagnostic:
+    def _mark_if_secret(self, diagnostic: Diagnostic) -> Diagnostic:
         """Set `is_secret` if the diagnostic points to a secret line. This is done only when diagnostics are
         read, because a line can be marked as secret after its diagnostic was added."""
         subject = diagnostic.subject

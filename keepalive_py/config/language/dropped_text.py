@@ -28,7 +28,7 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
     extra_words = kind.extra_words(line)
     has_effect = not keyword.no_effect_reason
     # For a free text such as a password, the dropped part was probably meant to belong to the value.
-    cuts_text = is_text(kind) and not _is_full(line, kind)
+    cuts_text = is_text(kind) and not _is_at_length_limit(line, kind)
     warning = partial(
         Diagnostic,
         Severity.WARNING,
@@ -42,9 +42,11 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         unit = _unit(keyword)
         advice = _advice_for_extra_words(kind, unit)
         is_comment = is_foreign_comment(extra_words[0])
-        loses = not is_comment and (cuts_text or _has_meaning(extra_words, kind, unit))
+        drops_information = not is_comment and (cuts_text or _adds_information(extra_words, kind, unit))
         yield warning(
-            "extra-words", f"`{keyword.name}` ignores {shown}: {advice}", loses=has_effect and loses
+            "extra-words",
+            f"`{keyword.name}` ignores {shown}: {advice}",
+            loses=has_effect and drops_information,
         )
     elif _has_value(line, keyword):
         advice = "put it in double quotes, or a blank before a comment"
@@ -82,7 +84,7 @@ def _unwrapped(kind: Kind) -> Kind:
     return getattr(kind, "kind", kind)
 
 
-def _is_full(line: LogicalLine, kind: Kind) -> bool:
+def _is_at_length_limit(line: LogicalLine, kind: Kind) -> bool:
     """Return whether the value has reached its maximum length, so that more text would be cut anyway."""
     kind = _unwrapped(kind)
     return isinstance(kind, Word) and 0 < kind.limit <= len(line.texts[1])
@@ -92,9 +94,9 @@ def _has_value(line: LogicalLine, keyword: Keyword) -> bool:
     """Return whether the line has a value that a comment may have cut.
 
     That is a line with words after its keyword, or an entry of a list block. Entries of access lists (the
-    lists with `checked`) do not count. They cannot contain `!` or `#`, and any warning in such a list would
-    make its services deny all clients."""
-    return len(line.texts) > 1 or (isinstance(keyword.kind, Lines) and keyword.kind.checked is None)
+    lists with `check_complete`) do not count. They cannot contain `!` or `#`, and any warning in such a list
+    would make its services deny all clients."""
+    return len(line.texts) > 1 or (isinstance(keyword.kind, Lines) and keyword.kind.check_complete is None)
 
 
 def _unit(keyword: Keyword) -> str:
@@ -107,7 +109,7 @@ def has_wrong_unit(line: LogicalLine, keyword: Keyword) -> bool:
     return keyword.unit not in ("", "s") and bool(re.match(r"[0-9.]+s", line.text(1) or ""))
 
 
-def _has_meaning(words: list[str], kind: Kind, unit: str) -> bool:
+def _adds_information(words: list[str], kind: Kind, unit: str) -> bool:
     """Return whether the ignored words add information, unlike the unit in `delay_loop 5 seconds`.
 
     For a free text the answer is always False. The caller gets here only if the text has reached its maximum

@@ -78,9 +78,9 @@ class Text:
         return cls(line, range(1, len(line) + 1), range(2, len(line) + 2))
 
     @classmethod
-    def at(cls, text: str, place: Span) -> Text:
-        """Return `text` with every character at the position `place`."""
-        return cls(text, [place.column] * len(text), [place.end_column] * len(text))
+    def at(cls, text: str, span: Span) -> Text:
+        """Return `text` with every character at the position `span`."""
+        return cls(text, [span.column] * len(text), [span.end_column] * len(text))
 
     def __len__(self) -> int:
         return len(self.text)
@@ -135,24 +135,24 @@ def uncomment(text: Text) -> tuple[Text, Text | None]:
     quotes protect `#` and `!`; single quotes do not. A character after a backslash does not open or close a
     quote.
     """
-    opened: int | None = None
+    open_quote_at: int | None = None
     index = 0
     while mark := _COMMENT_MARKS.search(text.text, index):
         index = mark.start()
         if mark.group() == '"':
-            opened = index if opened is None else None
+            open_quote_at = index if open_quote_at is None else None
         elif mark.group() == "\\":
             following = text.text[index + 1 : index + 2]
             if following not in {"#", "!"}:
                 # Skip the escaped character.
                 index += 1
-            elif opened is None:
+            elif open_quote_at is None:
                 # Drop the backslash. The `#` or `!` moves to `index`, so the step below skips it.
                 text = text.without(index)
-        elif opened is None:
+        elif open_quote_at is None:
             return text.cut(0, index).strip(), None
         index += 1
-    return text.strip(), None if opened is None else text.cut(opened)
+    return text.strip(), None if open_quote_at is None else text.cut(open_quote_at)
 
 
 def cuts_word(line: str, end: int) -> bool:
@@ -167,7 +167,7 @@ def split_brace(text: Text) -> tuple[Text, Text, Text]:
     return text.cut(0, end).strip(), text.cut(end, end + 1), text.cut(end + 1).strip()
 
 
-def logical_line(text: Text, place: PhysicalLine) -> tuple[LogicalLine | None, Text | None]:
+def logical_line(text: Text, physical: PhysicalLine) -> tuple[LogicalLine | None, Text | None]:
     """Split a text into words. Return the logical line, or None if it has no words; and the text from an
     unclosed quote on, or None."""
     words: list[Word] = []
@@ -178,14 +178,14 @@ def logical_line(text: Text, place: PhysicalLine) -> tuple[LogicalLine | None, T
             unclosed = text.cut(match.start())
             break
         if quoted is not None or bare:
-            words.append(Word(bare or quoted or "", place.part(text, *match.span())))
+            words.append(Word(bare or quoted or "", physical.part(text, *match.span())))
     if not words:
         return None, unclosed
-    return LogicalLine(tuple(words), text.text, place.whole(text)), unclosed
+    return LogicalLine(tuple(words), text.text, physical.whole(text)), unclosed
 
 
-def brace_line(brace: Text, place: PhysicalLine) -> LogicalLine:
-    span = place.whole(brace)
+def brace_line(brace: Text, physical: PhysicalLine) -> LogicalLine:
+    span = physical.whole(brace)
     return LogicalLine((Word(brace.text, span),), brace.text, span, brace.text)
 
 
@@ -212,11 +212,11 @@ class PlainLine(LogicalLine):
     @property
     def words(self) -> tuple[Word, ...]:  # type: ignore[override]
         span = self.span
-        places = [
+        spans = [
             Span(span.origin, span.line, span.column + match.start(), span.column + match.end())
             for match in _PLAIN_WORD.finditer(self.raw)
         ]
-        return tuple(map(Word, self.texts, places))
+        return tuple(map(Word, self.texts, spans))
 
     def text(self, index: int) -> str | None:
         return self.texts[index] if index < len(self.texts) else None

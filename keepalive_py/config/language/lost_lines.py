@@ -20,11 +20,11 @@ class LostLines:
     def __init__(self, lines: BlockLines, diagnostics: Diagnostics) -> None:
         self._lines = lines
         self._diagnostics = diagnostics
-        self._last = diagnostics.last
-        self._empty_includes = diagnostics.empty_includes
+        self._last_before = diagnostics.last
+        self._empty_includes_before = diagnostics.empty_includes
 
     def has_empty_include(self) -> bool:
-        return self._diagnostics.empty_includes != self._empty_includes
+        return self._diagnostics.empty_includes != self._empty_includes_before
 
     def cause(self, draft: Draft, entry: Kind) -> str:
         """Return why lines of the block may be lost, or "".
@@ -36,13 +36,13 @@ class LostLines:
         if draft.invalid:
             return ""
         # Any new warning or error within the block may mean that a line was dropped.
-        if last is not None and last is not self._last:
+        if last is not None and last is not self._last_before:
             return last.summary
         if self._lines.open_at_end is not None or closing is None or draft.where is None:
             return "its `}` is missing"
-        return self._carriage_return(draft.where, closing.span) or self._early_end(entry)
+        return self._find_carriage_return(draft.where, closing.span) or self._find_entry_after_end(entry)
 
-    def _carriage_return(self, head: Span, end: Span) -> str:
+    def _find_carriage_return(self, head: Span, end: Span) -> str:
         """Look for a stray carriage return in the block.
 
         An editor may show it as a line break, but it does not end a line. So after a comment it hides the
@@ -59,7 +59,7 @@ class LostLines:
                 return "a carriage return does not end a line"
         return ""
 
-    def _early_end(self, entry: Kind) -> str:
+    def _find_entry_after_end(self, entry: Kind) -> str:
         """Look for a valid entry after the block's `}`, which suggests that the brace came too early."""
         following = self._lines.peek()
         if following is None:

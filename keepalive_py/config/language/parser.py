@@ -46,8 +46,8 @@ from keepalive_py.config.schema.value_types import (
 __all__ = ["Parser"]
 
 # The values of these types are immutable and have no position, so equal lines can share one value.
-SHARED_KINDS: Final = frozenset({Choice, Digest, Integer, Seconds, StatusCodes})
-MAX_SHARED_VALUES: Final = 512
+CACHEABLE_KINDS: Final = frozenset({Choice, Digest, Integer, Seconds, StatusCodes})
+MAX_CACHED_VALUES: Final = 512
 
 
 class Parser:
@@ -69,16 +69,16 @@ class Parser:
         self.finder = finder
         self.servers = servers
         # Parsed values, by the text of their line. Only lines without diagnostics are cached.
-        self._shared: dict[str, tuple[Keyword, Any]] = {}
+        self._value_cache: dict[str, tuple[Keyword, Any]] = {}
 
     def run(self, top: Draft) -> None:
         """Read all lines into `top`."""
-        self._body(top, self.language.top, wants_brace=False)
+        self._parse_body(top, self.language.top, wants_brace=False)
         self.reporter.unclosed(self.lines.depth, self.lines.open_at_end or (), self.lines.outermost_brace)
 
     # blocks
 
-    def _body(self, draft: Draft, grammar: Grammar, *, wants_brace: bool) -> None:
+    def _parse_body(self, draft: Draft, grammar: Grammar, *, wants_brace: bool) -> None:
         """Parse to the end of the block. The end of the text also ends every block, as in keepalived."""
         find = grammar.find
         lines = self.lines
@@ -94,7 +94,7 @@ class Parser:
                     continue
                 lines.miss_brace(line, draft)
             # At the top level no block is open, so a `}` is reported below like an unknown word.
-            if word == "}" and lines.open:
+            if word == "}" and lines.open_blocks:
                 return
             if lines.is_out_of_sync:
                 lines.recover(line)
@@ -102,18 +102,18 @@ class Parser:
             if keyword is None:
                 lines.skip_unknown(line, draft, grammar)
             elif isinstance(keyword.kind, Block):
-                self._block(line, keyword, grammar.inner(keyword), draft)
+                self._parse_block(line, keyword, grammar.inner(keyword), draft)
             elif isinstance(keyword.kind, Lines):
-                self._value_block(line, keyword, keyword.kind, draft)
+                self._parse_list_block(line, keyword, keyword.kind, draft)
             elif isinstance(keyword.kind, Ignored):
                 self.reporter.not_implemented(line, keyword, draft)
                 following = lines.peek()
                 if following is not None and following.keyword == "{":
                     lines.skip_block(draft)
             else:
-                self._value(line, keyword, draft)
+                self._parse_setting(line, keyword, draft)
 
-    def _block(self, line: LogicalLine, keyword: Keyword, grammar: Grammar, parent: Draft) -> None:
+    def _parse_block(self, line: LogicalLine, keyword: Keyword, grammar: Grammar, parent: Draft) -> None:
         """Parse the block that `line` opens, or take it from a cache, and store it in `parent`."""
         kind = keyword.kind
         assert isinstance(kind, Block)
@@ -124,7 +124,7 @@ class Parser:
         if servers is not None and self._take_repeated_servers(servers, line, keyword, parent):
             return
         count_before = self.diagnostics.count
-        head = self._head(line, keyword, kind, parent)
+        head = self._parse_head(line, keyword, kind, parent)
         if head is UNSET:
             return
         # A `merged` block, such as a second `global_defs`, continues the draft of the first one.
@@ -135,11 +135,11 @@ class Parser:
             if kind.merged:
                 parent.values[keyword.into] = draft
         run_hook(draft, "on_open")
-        self.lines.open.append(draft)
+        self.lines.open_blocks.append(draft)
         opening = self.lines.peek() if finder is not None else None
-        self._body(draft, grammar, wants_brace=True)
-        self.lines.open.pop()
-        self._closed(line, keyword, kind, draft, parent)
+        self._parse_body(draft, grammar, wants_brace=True)
+        self.lines.open_blocks.pop()
+        self._close_block(line, keyword, kind, draft, parent)
         # Only a block without diagnostics can be cached.
         if finder is not None and self.lines.is_top_level and self.diagnostics.count == count_before:
             finder.remember(draft, line, opening, self.lines.last_brace)
@@ -172,16 +172,18 @@ class Parser:
         parent.written[keyword.into] = repeated[-1].where
         return True
 
-    def _head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
+    def _parse_head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
         """Return the value after the keyword of a block. If it is invalid, skip the block and return
         UNSET."""
         self.reporter.keyword(line, keyword, parent)
-        head = self._read(line, keyword, parent, kind.head or NO_HEAD)
+        head = self._parse_value(line, keyword, parent, kind.head or NO_HEAD)
         if head is UNSET:
             self.lines.skip_block(Draft(object, title_of(line), line.span, self.diagnostics, None, parent))
         return head
 
-    def _closed(self, line: LogicalLine, keyword: Keyword, kind: Block, draft: Draft, parent: Draft) -> None:
+    def _close_block(
+        self, line: LogicalLine, keyword: Keyword, kind: Block, draft: Draft, parent: Draft
+    ) -> None:
         """Run `on_close`, and store the block in its parent.
 
         A `merged` block is in the parent already. A `deferred` block is stored as a draft and is built later,
@@ -193,50 +195,52 @@ class Parser:
         if value is not None:
             self._store(line, keyword, value, parent)
 
-    def _value_block(self, line: LogicalLine, keyword: Keyword, kind: Lines, parent: Draft) -> None:
+    def _parse_list_block(self, line: LogicalLine, keyword: Keyword, kind: Lines, parent: Draft) -> None:
         """Parse a block whose lines are values and not keywords, such as a list of addresses."""
-        head = self._head(line, keyword, kind, parent)
+        head = self._parse_head(line, keyword, kind, parent)
         if head is UNSET:
             return
-        losses = LostLines(self.lines, self.diagnostics)
-        draft = self._open_lines(line, parent, head)
-        entries = list(self._entries(kind, keyword, draft))
-        self.lines.open.pop()
-        value = kind.made(head, entries, draft.report)
-        if kind.checked is not None:
-            has_empty_include = losses.has_empty_include()
-            known = parent.values.get(keyword.into, {})
-            value = kind.checked(value, draft, losses.cause(draft, kind.entry), has_empty_include)
+        lost_lines = LostLines(self.lines, self.diagnostics)
+        draft = self._open_list_block(line, parent, head)
+        entries = list(self._parse_entries(kind, keyword, draft))
+        self.lines.open_blocks.pop()
+        value = kind.build(head, entries, draft.report)
+        if kind.check_complete is not None:
+            has_empty_include = lost_lines.has_empty_include()
+            blocks_by_name = parent.values.get(keyword.into, {})
+            value = kind.check_complete(value, draft, lost_lines.cause(draft, kind.entry), has_empty_include)
             # A second list with the same name is ignored, so its lines are lost. Mark the first list as
             # incomplete.
-            if head in known:
-                known[head] = kind.checked(known[head], draft, "a second block has its name", False)
+            if head in blocks_by_name:
+                blocks_by_name[head] = kind.check_complete(
+                    blocks_by_name[head], draft, "a second block has its name", False
+                )
         if value is not None:
             self._store(line, keyword, value, parent)
 
-    def _open_lines(self, line: LogicalLine, parent: Draft, head: Any = None) -> Draft:
+    def _open_list_block(self, line: LogicalLine, parent: Draft, head: Any = None) -> Draft:
         """Open a block of lines, and consume its `{`.
 
         A missing `{` is reported only for a block at the top level. keepalived's reader of such a block does
         not report it, but another of keepalived's processes does. That does not happen within global_defs,
         which only one process reads."""
         draft = Draft(object, title_of(line), line.span, self.diagnostics, head, parent)
-        self.lines.open.append(draft)
+        self.lines.open_blocks.append(draft)
         self.lines.take_brace(draft, is_required=parent.parent is None)
         return draft
 
-    def _entries(self, kind: Lines, keyword: Keyword, draft: Draft) -> Iterator[Any]:
+    def _parse_entries(self, kind: Lines, keyword: Keyword, draft: Draft) -> Iterator[Any]:
         while True:
             line = self.lines.next()
             if line is None or line.keyword == "}":
                 return
-            value = self._read(line, keyword, draft, kind.entry)
+            value = self._parse_value(line, keyword, draft, kind.entry)
             if value is not UNSET:
                 yield value
 
     # keywords
 
-    def _value(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
+    def _parse_setting(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
         # Keep the line out of all output. In a block with secrets, that includes a line with extra words:
         # they may be a secret whose line break or keyword is missing.
         if keyword.secret or (len(line.words) > 2 and has_secret_keywords(draft.block)):
@@ -245,21 +249,21 @@ class Parser:
             self.reporter.keyword(line, keyword, draft)
         # The same text can belong to another keyword in another block, so the cache entry names its keyword.
         # A line with a comment in its last word is always read, because it needs a warning.
-        cached_keyword, value = self._shared.get(line.raw, (None, None))
+        cached_keyword, value = self._value_cache.get(line.raw, (None, None))
         if cached_keyword is not keyword or line.cut_text:
             count_before = self.diagnostics.count
-            value = self._read(line, keyword, draft, keyword.kind)
+            value = self._parse_value(line, keyword, draft, keyword.kind)
             is_valid = self.diagnostics.count == count_before and not draft.invalid
-            if is_valid and type(keyword.kind) in SHARED_KINDS:
-                if len(self._shared) == MAX_SHARED_VALUES:
-                    self._shared.clear()
-                self._shared[line.raw] = keyword, value
+            if is_valid and type(keyword.kind) in CACHEABLE_KINDS:
+                if len(self._value_cache) == MAX_CACHED_VALUES:
+                    self._value_cache.clear()
+                self._value_cache[line.raw] = keyword, value
         if value is not UNSET and keyword.check is not None:
-            value = self._checked(line, keyword, draft, value)
+            value = self._run_check(line, keyword, draft, value)
         if value is not UNSET:
             self._store(line, keyword, value, draft)
 
-    def _read(self, line: LogicalLine, keyword: Keyword, draft: Draft, kind: Any) -> Any:
+    def _parse_value(self, line: LogicalLine, keyword: Keyword, draft: Draft, kind: Any) -> Any:
         """Return the value of a line. For an invalid line, report it, and return a substitute or UNSET."""
         try:
             value = kind.parse(line)
@@ -275,7 +279,7 @@ class Parser:
             self.diagnostics.extend(dropped_text(line, keyword, kind, draft))
         return value
 
-    def _checked(self, line: LogicalLine, keyword: Keyword, draft: Draft, value: Any) -> Any:
+    def _run_check(self, line: LogicalLine, keyword: Keyword, draft: Draft, value: Any) -> Any:
         assert keyword.check is not None
         try:
             return keyword.check(value, draft)
@@ -288,19 +292,19 @@ class Parser:
         name = keyword.into
         values = draft.values
         if getattr(keyword.kind, "keyed", False):
-            known = values.setdefault(name, {})
-            if value.name not in known:
-                known[value.name] = value
+            blocks_by_name = values.setdefault(name, {})
+            if value.name not in blocks_by_name:
+                blocks_by_name[value.name] = value
             else:
                 summary = f"{keyword.name} {value.name} is already defined"
-                self.reporter.again(line, keyword, draft, summary, known[value.name] != value)
+                self.reporter.duplicate(line, keyword, draft, summary, blocks_by_name[value.name] != value)
             return
         if keyword.repeated:
             values.setdefault(name, []).append(value)
         elif keyword.on_duplicate is OnDuplicate.REPLACES or name not in draft.written:
             values[name] = value
         else:
-            self.reporter.again(
+            self.reporter.duplicate(
                 line, keyword, draft, f"`{keyword.name}` is already set", values.get(name) != value
             )
             if keyword.on_duplicate is OnDuplicate.REFUSED:

@@ -54,7 +54,7 @@ SYNONYMS = (
     ("checker_log_all_failures", "log_all_failures"),
     ("smtp_helo_name", "helo_name"),
 )
-JOINED_BLOCKS = ("global_defs", "virtual_server", "real_server")  # the side file can add to these
+EXTENSIBLE_BLOCKS = ("global_defs", "virtual_server", "real_server")  # the side file can add to these
 BLOCK_LEFT_OUT = "the block is left out"
 IGNORED = "the line is ignored"
 
@@ -92,24 +92,24 @@ def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
     not count."""
     if keyword.no_effect_reason:
         return True
-    if bad.meant is UNSET or bad.used is not UNSET:
+    if bad.intended is UNSET or bad.used is not UNSET:
         return False
     default = UNSET if keyword.inherit else keyword.default
-    return bool(bad.meant == draft.values.get(keyword.into, default))
+    return bool(bad.intended == draft.values.get(keyword.into, default))
 
 
 def affects_one_setting(line: LogicalLine, bad: BadValue, keyword: Keyword) -> bool:
     """Return whether an invalid line affects only one setting, and drops no block or entry.
 
     An entry of a list qualifies only if a substitute is used for it, and the list is not an access list
-    (`checked`)."""
+    (`check_complete`)."""
     kind = keyword.kind
     if isinstance(kind, Lines) and not opens_block(line, keyword):
-        return bad.used is not UNSET and kind.checked is None
+        return bad.used is not UNSET and kind.check_complete is None
     return not isinstance(kind, Block | Lines)
 
 
-def is_plain(word: str) -> bool:
+def looks_like_keyword(word: str) -> bool:
     """Tell whether a word looks like a keyword, with no value glued to it."""
     return word.replace("_", "").isalpha() and not has_secret(word)
 
@@ -122,10 +122,10 @@ class ParserDiagnostics:
         self.language = language
         self.diagnostics = diagnostics
         self.is_side_file = is_side_file
-        self._reported: set[str] = set()
+        self._reported_notes: set[str] = set()
         self._unknown_words = 0
         # The first block in which a top-level block was found. It probably lacks its `}` (see `unclosed`).
-        self._suspect: Draft | None = None
+        self._probably_unclosed: Draft | None = None
 
     def add(
         self,
@@ -157,8 +157,8 @@ class ParserDiagnostics:
 
     def note(self, line: LogicalLine, code: str, summary: str, *notes: str, keyword: str = "") -> None:
         """Add a note, once for each summary."""
-        if summary not in self._reported:
-            self._reported.add(summary)
+        if summary not in self._reported_notes:
+            self._reported_notes.add(summary)
             note = Diagnostic(Severity.NOTE, code, summary, line.span, notes=notes, keyword=keyword)
             self.diagnostics.add(note)
 
@@ -186,7 +186,7 @@ class ParserDiagnostics:
                 subject=span_of(line, bad.word),
                 context=draft.where,
                 context_title=draft.title,
-                label=_advice(line, bad),
+                label=_caret_label(line, bad),
                 notes=notes,
                 exit_class=exit_class,
                 loses=loses,
@@ -208,7 +208,7 @@ class ParserDiagnostics:
             self.note(line, "no-effect", f"`{keyword.name}` has no effect here", keyword.no_effect_reason)
         if keyword.since == "ours" and not (self.is_side_file or draft.in_extension):
             summary = f"keepalived does not know `{keyword.name}`"
-            can_move = not draft.title or draft.title.startswith(JOINED_BLOCKS)
+            can_move = not draft.title or draft.title.startswith(EXTENSIBLE_BLOCKS)
             what = "it" if can_move else "its whole block"
             remedy = f"in keepalive_py.conf {what} would not disturb keepalived"
             self.note(line, "own-keyword", summary, remedy, keyword=keyword.name)
@@ -219,7 +219,9 @@ class ParserDiagnostics:
             line, "not-implemented", summary, None, keyword.no_effect_reason, context=draft, may_recur=True
         )
 
-    def again(self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str, differs: bool) -> None:
+    def duplicate(
+        self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str, differs: bool
+    ) -> None:
         """Report a duplicate keyword or block. `differs` says whether the two values differ."""
         note = "this one replaces it" if keyword.on_duplicate is OnDuplicate.WARNS else "the first one counts"
         exit_class = None if keyword.on_duplicate is OnDuplicate.KEEPS else ExitClass.GENERAL
@@ -247,33 +249,39 @@ class ParserDiagnostics:
             lines.append((file, number + 1))
         self.diagnostics.secret_lines.update(lines)
 
-    def unknown_keyword(self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str]) -> None:
+    def unknown_keyword(
+        self, line: LogicalLine, draft: Draft, title: str, valid_names: Iterable[str]
+    ) -> None:
         note = IGNORED if draft.in_extension or self.is_side_file else f"{IGNORED}, as in keepalived"
-        self._unknown(line, draft, title, known, "unknown-keyword", note)
+        self._report_unknown(line, draft, title, valid_names, "unknown-keyword", note)
 
     def unknown_block(self, line: LogicalLine, draft: Draft, grammar: Grammar) -> None:
-        if self._suspect is None and draft.title and line.words[0].text in self.language.top.keywords:
-            self._suspect = draft
+        if (
+            self._probably_unclosed is None
+            and draft.title
+            and line.words[0].text in self.language.top.keywords
+        ):
+            self._probably_unclosed = draft
         around = draft.title or "the top level"
         note = f"its content is read as lines of {around}, and its `}}` as the end of that, as in keepalived"
-        self._unknown(line, draft, grammar.title, grammar.current_names, "unknown-block", note)
+        self._report_unknown(line, draft, grammar.title, grammar.current_names, "unknown-block", note)
 
-    def _unknown(
-        self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str], code: str, note: str
+    def _report_unknown(
+        self, line: LogicalLine, draft: Draft, title: str, valid_names: Iterable[str], code: str, note: str
     ) -> None:
         word = line.words[0]
         self._unknown_words += 1
         suggestion = NO_SUGGESTION
         # `hide` has marked this line, so the word may be the value of a secret keyword in the line above.
-        is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
+        follows_secret_keyword = (word.span.file, word.span.line) in self.diagnostics.secret_lines
         # Only the first unknown words get a suggestion.
-        if self._unknown_words <= MAX_OF_A_KIND and not is_value:
-            suggestion = self._meant(word.text, known)
-        is_hidden = is_value or (not suggestion.advice and has_secrets(draft.block))
+        if self._unknown_words <= MAX_OF_A_KIND and not follows_secret_keyword:
+            suggestion = self._suggest(word.text, valid_names)
+        hides_word = follows_secret_keyword or (not suggestion.advice and has_secrets(draft.block))
         if may_hold_secret(line, suggestion, draft):
             self.hide(line)
-            is_hidden = is_hidden or not is_plain(word.text.removeprefix("$"))
-        shown = "the first word" if is_hidden else f"`{word.text}`"
+            hides_word = hides_word or not looks_like_keyword(word.text.removeprefix("$"))
+        shown = "the first word" if hides_word else f"`{word.text}`"
         is_block = code == "unknown-block"
         is_meaningless = word.text in OBSOLETE or is_foreign_comment(word.text)
         self.diagnostics.add(
@@ -289,30 +297,30 @@ class ParserDiagnostics:
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
                 loses=is_block or not is_meaningless,
-                may_recur=not is_block and not is_hidden,
+                may_recur=not is_block and not hides_word,
                 drops_block=is_block,
             )
         )
 
-    def _meant(self, word: str, known: Iterable[str]) -> Suggestion:
-        known = list(known)
+    def _suggest(self, word: str, valid_names: Iterable[str]) -> Suggestion:
+        valid_names = list(valid_names)
         owners = list(dict.fromkeys(self.language.owners.get(word, ())))
         successor = OBSOLETE.get(word)
         if successor is not None:
-            if successor in known:
+            if successor in valid_names:
                 return Suggestion(f"it is obsolete: write `{successor}`", successor)
             return Suggestion("it is obsolete: remove the line", "")
-        for synonym in self._other_names(word):
-            if synonym in known:
+        for synonym in self._synonyms(word):
+            if synonym in valid_names:
                 return Suggestion(f"in this block, write `{synonym}`", synonym)
         if owners:
             more = " and others" if len(owners) > MAX_OWNERS else ""
             return Suggestion(f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}")
-        by_case = [name for name in known if name.lower() == word.lower()]
-        meant = by_case[0] if by_case else nearest(word, known)
-        return Suggestion(f"did you mean `{meant}`?", meant) if meant else NO_SUGGESTION
+        by_case = [name for name in valid_names if name.lower() == word.lower()]
+        closest = by_case[0] if by_case else nearest(word, valid_names)
+        return Suggestion(f"did you mean `{closest}`?", closest) if closest else NO_SUGGESTION
 
-    def _other_names(self, word: str) -> Iterator[str]:
+    def _synonyms(self, word: str) -> Iterator[str]:
         """Yield the names that other blocks have for the same setting."""
         for names in SYNONYMS:
             if word in names:
@@ -363,7 +371,7 @@ class ParserDiagnostics:
         """
         outermost = blocks[0] if blocks else None
         innermost = blocks[-1] if blocks else None
-        culprit = self._suspect or innermost
+        culprit = self._probably_unclosed or innermost
         if missing:
             summary = f"{missing} `}}` missing at the end of the text"
             self.diagnostics.add(
@@ -387,7 +395,7 @@ class ParserDiagnostics:
         self.diagnostics.add(Diagnostic(Severity.NOTE, "back-on-track", summary, line.span))
 
 
-def _advice(line: LogicalLine, bad: BadValue) -> str:
+def _caret_label(line: LogicalLine, bad: BadValue) -> str:
     """Return the text under the caret. It does not repeat a list that the summary has."""
     if (line.text(bad.word) or "").startswith("=") and bad.word == 1:
         return "write the value without `=`"

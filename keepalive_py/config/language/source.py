@@ -83,13 +83,13 @@ def _descend(base: str, segments: list[str], names_in: ListDirectory) -> Iterato
 def _names_matching(base: str, segment: str, names_in: ListDirectory) -> Iterable[str]:
     if not WILDCARD.search(segment):
         return (segment,)
-    rule = re.compile(_segment_rule(segment), re.DOTALL)
+    regex = re.compile(_segment_regex(segment), re.DOTALL)
     # As in glob(7), a name with a leading dot matches only if the pattern begins with a dot too.
-    hidden = segment.startswith((".", "\\."))
+    includes_hidden = segment.startswith((".", "\\."))
     return (
         name
         for name in names_in(base or ".")
-        if rule.fullmatch(name) and (hidden or not name.startswith("."))
+        if regex.fullmatch(name) and (includes_hidden or not name.startswith("."))
     )
 
 
@@ -102,7 +102,7 @@ _SEGMENT_PARTS = re.compile(
 )
 
 
-def _segment_rule(segment: str) -> str:
+def _segment_regex(segment: str) -> str:
     """Translate one segment of a glob pattern into a regular expression.
 
     The text between two stars is an atomic group, matched at its first occurrence without backtracking. That
@@ -112,26 +112,26 @@ def _segment_rule(segment: str) -> str:
         if part.group() == "*":
             pieces.append("")
         else:
-            pieces[-1] += _rule_of_part(part)
+            pieces[-1] += _part_regex(part)
     if len(pieces) == 1:
         return pieces[0]
     first, *middle, last = pieces
     return first + "".join(f"(?>.*?{piece})" for piece in middle) + f".*{last}"
 
 
-def _rule_of_part(part: re.Match[str]) -> str:
+def _part_regex(part: re.Match[str]) -> str:
     escaped, question_mark, negated, members, plain = part.groups()
     if question_mark:
         return "."
     if members:
-        return f"[{'^' if negated else ''}{_set_rule(members)}]"
+        return f"[{'^' if negated else ''}{_set_regex(members)}]"
     return re.escape(escaped or plain or part.group())
 
 
 _RANGE = re.compile(r"(.)-(.)|(.)", re.DOTALL)
 
 
-def _set_rule(members: str) -> str:
+def _set_regex(members: str) -> str:
     """Translate the inside of a bracket. A range that runs backwards is empty. An empty set becomes a slash,
     which no file name has."""
     parts = ((low or single, high or single) for low, high, single in _RANGE.findall(members))

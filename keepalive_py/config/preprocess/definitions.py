@@ -13,7 +13,14 @@ from collections.abc import Callable, Mapping
 from keepalive_py.config.language.lexer import Text
 from keepalive_py.dataclasses import dataclass
 
-__all__ = ["Definition", "Definitions", "Expansion", "ReferenceProblem", "Use", "parse_definition"]
+__all__ = [
+    "Definition",
+    "Definitions",
+    "Expansion",
+    "ReferenceProblem",
+    "MultilineReference",
+    "parse_definition",
+]
 
 # Beyond these limits, the expansion of a line counts as endless or as a mistake.
 MAX_REFERENCES = 400
@@ -30,39 +37,40 @@ _MAX_RANDOM = 32767
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """The value of a definition. `spread` is true if it was written over several lines. A reference to it
-    then inserts whole lines, even if the value has only one."""
+    """The value of a definition. `is_multiline` is true if it was written over several lines. A reference to
+    it then inserts whole lines, even if the value has only one."""
 
     lines: tuple[str, ...]
-    spread: bool = False
+    is_multiline: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ReferenceProblem:
-    """A problem with a reference. `code` is that of the diagnostic, and `at` is the text of the reference."""
+    """A problem with a reference. `code` is that of the diagnostic, and `reference` is the text of the
+    reference."""
 
     code: str
     name: str
-    at: Text
+    reference: Text
 
 
 @dataclass(frozen=True, slots=True)
-class Use:
-    """A reference to a multi-line (`spread`) definition, and the lines that replace it."""
+class MultilineReference:
+    """A reference to a multi-line definition, and the lines that replace it."""
 
     name: str
     lines: tuple[str, ...]
-    at: Text
+    reference: Text
 
 
 @dataclass(frozen=True, slots=True)
 class Expansion:
     """A text with its references resolved. A final reference to a multi-line definition is cut off, and
-    returned in `use`."""
+    returned in `multiline`."""
 
     text: Text
     changed: bool
-    use: Use | None
+    multiline: MultilineReference | None
     problems: tuple[ReferenceProblem, ...]
 
 
@@ -113,11 +121,11 @@ class Definitions:
         position = 0
         count = 0
         problems: list[ReferenceProblem] = []
-        used: dict[str, str] = {}  # the values that were inserted, by name
+        inserted: dict[str, str] = {}  # the values that were inserted, by name
         while match := _REFERENCE.search(text.text, position):
             start, end = match.span()
             name = _name(match)
-            at = text.cut(start, end)
+            reference = text.cut(start, end)
             definition = self._resolve(match, directory)
             if definition is None:
                 # Leave an undefined reference as it is. Only `${NAME}` is a problem, because a bare `$NAME`
@@ -125,27 +133,29 @@ class Definitions:
                 if match["braced"]:
                     is_quoted = text.text.count('"', 0, start) % 2 == 1
                     code = "undefined-in-quotes" if is_quoted else "undefined-reference"
-                    problems.append(ReferenceProblem(code, name, at))
+                    problems.append(ReferenceProblem(code, name, reference))
                 position = start + 1
-            elif not definition.spread:
+            elif not definition.is_multiline:
                 text = text.replace(start, end, definition.lines[0])
                 # Search the inserted value too, because it may contain references.
                 position = start
                 count += 1
-                used[name] = definition.lines[0]
+                inserted[name] = definition.lines[0]
                 if count > MAX_REFERENCES or len(text) > MAX_LINE_LENGTH:
-                    code = "endless-definition" if _has_cycle(used) else "definition-too-long"
-                    problems.append(ReferenceProblem(code, name, at))
+                    code = "endless-definition" if _has_cycle(inserted) else "definition-too-long"
+                    problems.append(ReferenceProblem(code, name, reference))
                     # The empty text makes the reader ignore the line.
-                    return Expansion(text.cut(0, 0), changed=True, use=None, problems=tuple(problems))
+                    return Expansion(text.cut(0, 0), changed=True, multiline=None, problems=tuple(problems))
             # A multi-line definition can only be used at the end of a line.
             elif end == len(text):
-                use = Use(name, definition.lines, at)
-                return Expansion(text.cut(0, start), changed=True, use=use, problems=tuple(problems))
+                multiline = MultilineReference(name, definition.lines, reference)
+                return Expansion(
+                    text.cut(0, start), changed=True, multiline=multiline, problems=tuple(problems)
+                )
             else:
-                problems.append(ReferenceProblem("definition-not-last", name, at))
+                problems.append(ReferenceProblem("definition-not-last", name, reference))
                 position = end
-        return Expansion(text, changed=count > 0, use=None, problems=tuple(problems))
+        return Expansion(text, changed=count > 0, multiline=None, problems=tuple(problems))
 
     def _resolve(self, match: re.Match[str], directory: str) -> Definition | None:
         name = _name(match)

@@ -100,7 +100,7 @@ class LineReader:
             config_id=options.config_id, environment=options.environment, random=options.random
         )
         self._expander = Expander(
-            self._definitions, stack, self._physical_lines, self.diagnostics, self._count_ahead
+            self._definitions, stack, self._physical_lines, self.diagnostics, self._count_in_dry_run
         )
         self._options = options
 
@@ -116,25 +116,25 @@ class LineReader:
                 else:
                     text = self._expander.next_line(top)
                     if text is not None:
-                        yield from self._line(text, top.place)
+                        yield from self._split_at_braces(text, top.physical)
 
-    def _count_ahead(self) -> int:
+    def _count_in_dry_run(self) -> int:
         """Return how many lines the sequences and definitions of all files would produce.
 
         This is a dry run with a second reader, which lets the `Expander` refuse a huge configuration early.
         """
         reader = LineReader(self.path, self.files.source, self._options)
-        reader._expander.only_counts = True
+        reader._expander.is_dry_run = True
         for _ in reader:
             pass
-        return reader._expander.lines_made
+        return reader._expander.expanded_lines
 
     @property
     def definitions(self) -> Mapping[str, Definition]:
         """The definitions so far. The mapping does not change; a further definition makes a new one."""
         return self._definitions.snapshot()
 
-    def lines_around(self, line: LogicalLine) -> list[str] | None:
+    def source_lines(self, line: LogicalLine) -> list[str] | None:
         """Return all lines of the file that `line` was just read from, or None if a sequence or a definition
         produced the line."""
         top = self._stack[-1] if self._stack else None
@@ -149,11 +149,11 @@ class LineReader:
     def _read_file(self, file: OpenFile) -> Iterator[LogicalLine]:
         """Read to the end of the file, or until an include or an expansion is pushed onto the stack."""
         # Local variables, because the loop runs for every line.
-        plain = self._plain_parts
+        split_plain = self._plain_parts
         stack = self._stack
         origin = file.origin
         for number, line in filter(itemgetter(1), file.lines):  # without empty lines
-            parts = plain(line)
+            parts = split_plain(line)
             if parts is not None:
                 for part in parts:
                     yield PlainLine(part, origin, number)
@@ -161,59 +161,59 @@ class LineReader:
             file.number = number
             text = self._physical_lines.uncomment(line, file)
             if text is not None:
-                yield from self._line(_close_up_backslash(text), file.place)
+                yield from self._split_at_braces(_strip_before_backslash(text), file.physical)
             # The line has pushed an include or an expansion, which must be read first. `file.lines` is an
             # iterator, so a later call continues after this line.
             if stack[-1] is not file:
                 return
         self.files.close(file)
 
-    def _line(self, text: Text, place: PhysicalLine) -> Iterator[LogicalLine]:
+    def _split_at_braces(self, text: Text, physical: PhysicalLine) -> Iterator[LogicalLine]:
         """Split a line without comment into logical lines: each brace ends one."""
         rest = text
         while True:
-            prepared = self._prepared(rest, place)
+            prepared = self._preprocess(rest, physical)
             if prepared is None:
                 return
             before, brace, rest = split_brace(prepared)
             if before.text:
-                yield from self._words(before, place)
+                yield from self._split_into_words(before, physical)
             if not brace.text:
                 return
-            yield brace_line(brace, place)
+            yield brace_line(brace, physical)
 
-    def _words(self, text: Text, place: PhysicalLine) -> Iterator[LogicalLine]:
-        line, unclosed = logical_line(text, place)
+    def _split_into_words(self, text: Text, physical: PhysicalLine) -> Iterator[LogicalLine]:
+        line, unclosed = logical_line(text, physical)
         if unclosed is not None:
-            self._physical_lines.report_quote(unclosed, place)
+            self._physical_lines.report_quote(unclosed, physical)
         if text.text.endswith("\\"):
             self.diagnostics.add(
-                preprocess_diagnostics.trailing_backslash(place.part(text, len(text) - 1, len(text)))
+                preprocess_diagnostics.trailing_backslash(physical.part(text, len(text) - 1, len(text)))
             )
         if line is not None:
             # A physical line can give several logical lines. If a comment began within a word, pass it on
             # only to the logical line that ends there.
             cut = self._physical_lines.cut
-            if cut is not None and cut == place.span(line.span.end_column, line.span.end_column):
+            if cut is not None and cut == physical.span(line.span.end_column, line.span.end_column):
                 line.cut_text = self._physical_lines.cut_text
             yield line
 
-    def _prepared(self, text: Text, place: PhysicalLine) -> Text | None:
+    def _preprocess(self, text: Text, physical: PhysicalLine) -> Text | None:
         """Apply the condition, the expansions and an include. Return the text that is left to split, or None
         if nothing is left or its replacement is on the stack."""
-        conditional = self._condition(text)
+        conditional = self._apply_condition(text)
         if conditional is None:
             return None
-        expanded = self._expander.expand(conditional, place)
+        expanded = self._expander.expand(conditional, physical)
         if expanded is None:
             return None
         include = parse_include(expanded.text)
         if include is None:
             return expanded if expanded.text else None
-        self.files.include(include, place.whole(expanded))
+        self.files.include(include, physical.whole(expanded))
         return None
 
-    def _condition(self, text: Text) -> Text | None:
+    def _apply_condition(self, text: Text) -> Text | None:
         """Return the text after `@ID` or `@^ID`, or None if the condition is false. Other lines are
         unchanged."""
         match = _CONDITION.fullmatch(text.text)
@@ -221,11 +221,11 @@ class LineReader:
             return text
         negation, name, rest = match.groups()
         self.named_ids.add(name)
-        kept = text.cut(match.start(3)) if rest else None
+        conditional_text = text.cut(match.start(3)) if rest else None
         applies_here = name != self.config_id if negation else name == self.config_id
         if applies_here:
-            return kept
-        if kept is not None and parse_definition(kept.text):
+            return conditional_text
+        if conditional_text is not None and parse_definition(conditional_text.text):
             self._physical_lines.continuation()  # skip the further lines of a disabled definition
         return None
 
@@ -244,7 +244,7 @@ def _parts_if_plain(line: str) -> list[PlainPart] | None:
     return plain_parts(line[:end]) if rest_is_comment else None
 
 
-def _close_up_backslash(text: Text) -> Text:
+def _strip_before_backslash(text: Text) -> Text:
     """Remove the blanks before a backslash at the end."""
     if not text.text.endswith("\\"):
         return text

@@ -12,14 +12,14 @@ from keepalive_py.config.preprocess import preprocess_diagnostics
 from keepalive_py.config.preprocess.reading_stack import OpenFile, ReadingStack
 from keepalive_py.text import encode_text
 
-__all__ = ["HEAVY", "MAX_LINE_LENGTH", "PhysicalLines"]
+__all__ = ["SEVERE_WEIGHT", "MAX_LINE_LENGTH", "PhysicalLines"]
 
 # The longest physical line that fits into keepalived's buffer, in bytes and without the line end.
 MAX_LINE_LENGTH = 1022
 # A file with so many broken lines is not a configuration, and the rest of it is not read.
 MAX_BROKEN_LINES = 1000
 MAX_BROKEN_LINES_TOTAL = 3_000  # in all files
-HEAVY = 50  # a line with a NUL byte, or one that takes long to fail, counts as so many broken lines
+SEVERE_WEIGHT = 50  # a line with a NUL byte, or one that takes long to fail, counts as so many broken lines
 
 
 class PhysicalLines:
@@ -28,7 +28,7 @@ class PhysicalLines:
     def __init__(self, stack: ReadingStack, diagnostics: Diagnostics) -> None:
         self._stack = stack
         self._diagnostics = diagnostics
-        self._broken = 0
+        self._broken_in_all_files = 0
         self.cut: Span | None = None  # where a comment begins within a word of the last line
         self.cut_text = ""  # that comment
         self._quote_reported: PhysicalLine | None = None
@@ -42,25 +42,25 @@ class PhysicalLines:
         # `end` is the column after the last character of the text. Columns begin at 1, so the index of the
         # following character is `end - 1`.
         end = text.ends[-1] if text.text else 0
-        self.cut = file.place.span(end, end) if cuts_word(line, end - 1) else None
+        self.cut = file.physical.span(end, end) if cuts_word(line, end - 1) else None
         self.cut_text = "" if self.cut is None else line[end - 1 :]
         # The backslash may be before a comment or at the end of the comment.
         file.continued = text.text.endswith("\\") or line.rstrip(BLANKS).endswith("\\")
         if unclosed is not None:
-            self.report_quote(unclosed, file.place)
+            self.report_quote(unclosed, file.physical)
         return text if text.text else None
 
-    def uncomment_again(self, text: Text, place: PhysicalLine) -> Text:
+    def uncomment_again(self, text: Text, physical: PhysicalLine) -> Text:
         """Remove a comment that came from a definition. There is no warning if the whole line is a comment:
         that is how a definition switches lines off."""
-        again, unclosed = uncomment(text)
+        uncommented, unclosed = uncomment(text)
         if unclosed is not None:
-            self.report_quote(unclosed, place)
+            self.report_quote(unclosed, physical)
         before = text.strip()
-        if again.text and len(again) < len(before) and before.text.startswith(again.text):
-            comment = place.part(before, len(again), len(before))
+        if uncommented.text and len(uncommented) < len(before) and before.text.startswith(uncommented.text):
+            comment = physical.part(before, len(uncommented), len(before))
             self._diagnostics.add(preprocess_diagnostics.comment_after_expansion(comment))
-        return again
+        return uncommented
 
     def continuation(self) -> list[str] | None:
         """Read the continuation lines of a definition. Return None if the last line did not end with a
@@ -85,15 +85,15 @@ class PhysicalLines:
         return lines
 
     def _is_acceptable(self, line: str, file: OpenFile) -> bool:
-        place = file.place
+        physical = file.physical
         if "\0" in line:
             at = line.index("\0") + 1
-            self.report_broken(preprocess_diagnostics.nul_byte(place.span(at, at + 1)), HEAVY)
+            self.report_broken(preprocess_diagnostics.nul_byte(physical.span(at, at + 1)), SEVERE_WEIGHT)
             return False
         length = len(line) if line.isascii() else len(encode_text(line))
         if length > MAX_LINE_LENGTH:
             self.report_broken(
-                preprocess_diagnostics.line_too_long(place.span(1, 1), length, MAX_LINE_LENGTH)
+                preprocess_diagnostics.line_too_long(physical.span(1, 1), length, MAX_LINE_LENGTH)
             )
         return length <= MAX_LINE_LENGTH
 
@@ -104,21 +104,21 @@ class PhysicalLines:
         if self.cut is not None:
             self._diagnostics.add(preprocess_diagnostics.cut_definition(self.cut))
 
-    def report_quote(self, unclosed: Text, place: PhysicalLine) -> None:
+    def report_quote(self, unclosed: Text, physical: PhysicalLine) -> None:
         """Report an unclosed quote, once for each physical line."""
-        if self._quote_reported != place:
-            self._quote_reported = place
-            self.report_broken(preprocess_diagnostics.unterminated_quote(place.part(unclosed, 0, 1)))
+        if self._quote_reported != physical:
+            self._quote_reported = physical
+            self.report_broken(preprocess_diagnostics.unterminated_quote(physical.part(unclosed, 0, 1)))
 
     def report_broken(self, diagnostic: Diagnostic, weight: int = 1) -> None:
         """Report a broken line. After too many, stop reading the file, and finally all files."""
         self._diagnostics.add(diagnostic)
         file = self._stack.file
         file.broken += weight
-        self._broken += weight
+        self._broken_in_all_files += weight
         if file.broken >= MAX_BROKEN_LINES:
-            self._diagnostics.add(preprocess_diagnostics.not_text(file.place.span(1, 1)))
+            self._diagnostics.add(preprocess_diagnostics.not_text(file.physical.span(1, 1)))
             file.abandon()
             self._stack.abandon_line()
-        if self._broken >= MAX_BROKEN_LINES_TOTAL:
+        if self._broken_in_all_files >= MAX_BROKEN_LINES_TOTAL:
             self._stack.abandon_files()

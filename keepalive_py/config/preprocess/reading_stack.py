@@ -13,7 +13,7 @@ from keepalive_py.config.language.lexer import PhysicalLine, Text
 from keepalive_py.config.preprocess.includes import IncludeCheck
 from keepalive_py.dataclasses import dataclass
 
-__all__ = ["MAX_NESTING", "IncludedFiles", "MadeLines", "OpenFile", "ReadingStack"]
+__all__ = ["MAX_NESTING", "IncludedFiles", "ExpandedLines", "OpenFile", "ReadingStack"]
 
 MAX_NESTING = 100
 CHUNK_SIZE = 65536  # characters; other threads can run between two chunks
@@ -66,7 +66,7 @@ class OpenFile:
             pass
 
     @property
-    def place(self) -> PhysicalLine:
+    def physical(self) -> PhysicalLine:
         return PhysicalLine(self.origin, self.number)
 
 
@@ -80,22 +80,22 @@ class IncludedFiles:
 
 
 @dataclass(slots=True)
-class MadeLines:
-    """The lines to which a sequence or a multi-line definition expands the line at `place`.
+class ExpandedLines:
+    """The lines to which a sequence or a multi-line definition expands the line at `physical`.
 
     Each line comes with the (name, value) pairs to define before it is read. `count` is the number of lines
     that a sequence produces together with the enclosing sequences. `name` is the name of the definition, or
     "" for a sequence."""
 
     lines: Iterator[tuple[Text, Iterable[tuple[str, str]]]]
-    place: PhysicalLine
+    physical: PhysicalLine
     count: int
     name: str = ""
     # In the dry run that only counts lines (see `expander`), each line stands for so many lines.
     weight: int = 1
 
 
-class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
+class ReadingStack(list[OpenFile | IncludedFiles | ExpandedLines]):
     """The stack of inputs. The last element is read next."""
 
     @property
@@ -109,14 +109,14 @@ class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
         return next(element for element in reversed(self) if isinstance(element, OpenFile))
 
     @property
-    def made(self) -> list[MadeLines]:
-        return [element for element in self if isinstance(element, MadeLines)]
+    def expansions(self) -> list[ExpandedLines]:
+        return [element for element in self if isinstance(element, ExpandedLines)]
 
     @property
     def is_too_deep(self) -> bool:
         # Only files and expansions count as levels. The first test is a shortcut that avoids building the
         # lists.
-        return len(self) > MAX_NESTING and len(self.files) + len(self.made) > MAX_NESTING
+        return len(self) > MAX_NESTING and len(self.files) + len(self.expansions) > MAX_NESTING
 
     def abandon_line(self) -> None:
         """Drop the pending expansions and includes of the file's current line."""

@@ -24,7 +24,7 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _NUMBER = re.compile(r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)")
 _VALUE = r"(?:\$\{[^{}]*\}|[^ \t,(){}])*"
 # One item of a list: several values in braces or a single value, and then `,` or `)`.
-_SET = re.compile(
+_LIST_ITEM = re.compile(
     r"[ \t]*"
     r"(?:\{(?P<set>(?:\$\{[^{}]*\}|[^{}])*)\}"  # `{1,x}`; inner braces only as in `${NAME}`
     rf"|(?P<one>{_VALUE}))"
@@ -63,11 +63,13 @@ def parse_sequence(text: str, expand: Callable[[str], str]) -> Sequence:
     if not head:
         raise BadSequence("a sequence begins with ~SEQ(, ~SEQx( or ~LST(", 0, min(4, len(text)))
     if head.group(1) == "LST":
-        return _list(text, head.end())
-    return _numbers(text, head.end(), expand, hexadecimal=head.group(1) == "SEQx")
+        return _parse_list(text, head.end())
+    return _parse_number_sequence(text, head.end(), expand, hexadecimal=head.group(1) == "SEQx")
 
 
-def _numbers(text: str, start: int, expand: Callable[[str], str], *, hexadecimal: bool) -> Sequence:
+def _parse_number_sequence(
+    text: str, start: int, expand: Callable[[str], str], *, hexadecimal: bool
+) -> Sequence:
     end = text.find(")", start)
     if end < 0:
         raise BadSequence("the sequence has no closing parenthesis", 0, len(text))
@@ -75,8 +77,8 @@ def _numbers(text: str, start: int, expand: Callable[[str], str], *, hexadecimal
     if not _NAME.fullmatch(name):
         raise BadSequence(f"`{name}` cannot be the name of a sequence", start, end)
     try:
-        steps = _range([_number(word) for word in numbers])
-        count = _count(steps)
+        steps = _make_range([_parse_number(word) for word in numbers])
+        count = _checked_length(steps)
         if hexadecimal and min(steps[0], steps[-1]) < 0:
             raise ValueError("~SEQx is for numbers from 0 up")
     except ValueError as problem:
@@ -85,7 +87,7 @@ def _numbers(text: str, start: int, expand: Callable[[str], str], *, hexadecimal
     return Sequence((name,), values, count, end + 1)
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     """A number in C's syntax: decimal, 0x hexadecimal, 0 octal."""
     if not _NUMBER.fullmatch(text) or len(text) > _MAX_DIGITS:
         raise ValueError(f"`{text}` is not a number")
@@ -97,7 +99,7 @@ def _number(text: str) -> int:
     return -value if text.startswith("-") else value
 
 
-def _range(numbers: list[int]) -> range:
+def _make_range(numbers: list[int]) -> range:
     """Return the range for the numbers of a `~SEQ`: END, or START and END, or START, STEP and END.
 
     END is included. START defaults to 1, or to -1 for a negative END. STEP defaults to 1 or -1, towards END.
@@ -118,7 +120,7 @@ def _range(numbers: list[int]) -> range:
     return range(start, end + (1 if step > 0 else -1), step)
 
 
-def _count(steps: range) -> int:
+def _checked_length(steps: range) -> int:
     # `len(steps)` would raise OverflowError for a huge range.
     count = abs(steps.stop - steps.start + (-1 if steps.step > 0 else 1)) // abs(steps.step) + 1
     if count > MAX_VALUES:
@@ -126,11 +128,11 @@ def _count(steps: range) -> int:
     return count
 
 
-def _list(text: str, start: int) -> Sequence:
+def _parse_list(text: str, start: int) -> Sequence:
     items: list[tuple[str, ...]] = []
     position = start
     while True:
-        match = _SET.match(text, position)
+        match = _LIST_ITEM.match(text, position)
         if not match:
             raise BadSequence("this list is not `~LST(name,value,…)`", position, len(text))
         items.append(_row(match))

@@ -129,7 +129,7 @@ class BadValue(ValueError):
     - `exit_class` is how `keepalived -t` counts the problem. With None, the problem is only a warning.
     - `used` is a substitute that the parser stores anyway, such as a clamped number or the leading digits of
       a lenient number. Without it the line is ignored.
-    - `meant` is the value that the author evidently intended, such as 5 for `5;`. If the keyword has that
+    - `intended` is the value that the author evidently intended, such as 5 for `5;`. If the keyword has that
       value anyway, the error is not a loss (a setting that is ignored, for which a reload is refused).
     - `loses` says explicitly whether the error is a loss. With None, `Diagnostic.is_loss` decides.
     """
@@ -144,11 +144,11 @@ class BadValue(ValueError):
         exit_class: ExitClass | None = ExitClass.GENERAL,
         used: Any = UNSET,
         notes: tuple[str, ...] = (),
-        meant: Any = UNSET,
+        intended: Any = UNSET,
         loses: bool | None = None,
     ) -> None:
         super().__init__(summary)
-        self.meant = meant
+        self.intended = intended
         self.loses = loses
         self.summary = summary
         self.expected = expected
@@ -160,7 +160,7 @@ class BadValue(ValueError):
 
 
 @contextlib.contextmanager
-def used_as(whole: Callable[[Any], Any]) -> Iterator[None]:
+def used_as(to_line_value: Callable[[Any], Any]) -> Iterator[None]:
     """Convert the substitute of a BadValue from the value of one word to the value of the whole line.
 
     Wrap this around the parsing of one part of a line. For example, the port `80;` raises BadValue with
@@ -173,7 +173,7 @@ def used_as(whole: Callable[[Any], Any]) -> Iterator[None]:
         yield
     except BadValue as bad:
         if bad.used is not UNSET:
-            bad.used = whole(bad.used)
+            bad.used = to_line_value(bad.used)
         raise
 
 

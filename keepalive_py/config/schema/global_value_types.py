@@ -15,7 +15,7 @@ from keepalive_py.config.schema.declarations import (
     OnMissingValue,
     used_as,
 )
-from keepalive_py.config.schema.value_types import Integer, Interface, only_word, read_address, words_of
+from keepalive_py.config.schema.value_types import Integer, Interface, first_argument, read_address, words_of
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address
 
@@ -129,7 +129,7 @@ class Cpus(Kind):
 
     def parse(self, line: LogicalLine) -> tuple[int, ...]:
         # This only raises MissingValue if the line has no number.
-        only_word(line, "a CPU number")
+        first_argument(line, "a CPU number")
         return tuple(
             Integer(0, 4095).read(word.text, index) for index, word in enumerate(line.words) if index
         )
@@ -154,7 +154,7 @@ class HostPort(Kind):
     name: str = "host [port]"
 
     def parse(self, line: LogicalLine) -> tuple[str, int]:
-        host = only_word(line, "a host")
+        host = first_argument(line, "a host")
         if re.search(_NOT_A_HOST, host):
             raise BadValue(
                 f"`{host}` is neither an address nor a name", expected=self.name, code="bad-address"
@@ -177,7 +177,7 @@ class FifoLine(Kind):
     name: str = "path [user [group]]"
 
     def parse(self, line: LogicalLine) -> tuple[str, str | None, str | None]:
-        return only_word(line, "a path"), line.text(2), line.text(3)
+        return first_argument(line, "a path"), line.text(2), line.text(3)
 
     def write(self, value: tuple[str, str | None, str | None]) -> str:
         return words_of(*(word for word in value if word is not None))
@@ -219,7 +219,7 @@ class TimeoutsLine(Kind):
         words = iter(enumerate([word.text for word in line.words[1:]], 1))
         for index, name in words:
             try:
-                self._pair(timeouts, name, index, words)
+                self._read_timeout(timeouts, name, index, words)
             except BadValue as bad:
                 error = error or bad
         if error is not None:
@@ -228,7 +228,7 @@ class TimeoutsLine(Kind):
             raise error
         return timeouts
 
-    def _pair(self, timeouts: dict[str, int], name: str, index: int, words: enumerate[str]) -> None:
+    def _read_timeout(self, timeouts: dict[str, int], name: str, index: int, words: enumerate[str]) -> None:
         """Read the number after `name` from `words` into `timeouts`."""
         if name not in ("tcp", "tcpfin", "udp"):
             raise BadValue(f"`{name}` is not a timeout", expected="tcp, tcpfin or udp", word=index)
@@ -255,7 +255,7 @@ class UmaskKind(Kind):
     name: str = "mask"
 
     def parse(self, line: LogicalLine) -> int:
-        text = only_word(line, "0..0777 or IRUSR|IWGRP...")
+        text = first_argument(line, "0..0777 or IRUSR|IWGRP...")
         if text[0:1].isdigit():
             return self._number(text, len(line.words) > 2)
         return self._bits(" ".join(word.text for word in line.words[1:]))
@@ -301,7 +301,7 @@ class SyncDaemonLine(Kind):
         words = iter(enumerate([word.text for word in line.words[2:]], 2))
         for index, option in words:
             try:
-                daemon = self._option(daemon, option, index, words)
+                daemon = self._apply_option(daemon, option, index, words)
             except MissingValue:
                 raise
             except BadValue as bad:
@@ -314,24 +314,26 @@ class SyncDaemonLine(Kind):
             raise error
         return daemon
 
-    def _option(self, daemon: LvsSyncDaemon, option: str, index: int, words: enumerate[str]) -> LvsSyncDaemon:
+    def _apply_option(
+        self, daemon: LvsSyncDaemon, option: str, index: int, words: enumerate[str]
+    ) -> LvsSyncDaemon:
         if option in _SYNC_NUMBERS:
             field, kind = _SYNC_NUMBERS[option]
-            index, text = self._argument(option, index, words)
+            index, text = self._next_argument(option, index, words)
             number: Any = kind.read(text, index)
             return replace(daemon, **{field: number})
         if option == "group":
-            index, text = self._argument(option, index, words)
-            with used_as(lambda group: replace(daemon, group=_multicast(group, index))):
-                return replace(daemon, group=_multicast(read_address(text, index), index))
+            index, text = self._next_argument(option, index, words)
+            with used_as(lambda group: replace(daemon, group=_require_multicast(group, index))):
+                return replace(daemon, group=_require_multicast(read_address(text, index), index))
         if option == "inst":
             index, text = next(words, (index, ""))
             if not text:
                 raise MissingValue(option, "a vrrp_instance", always_fatal=True)
-            return self._instance(daemon, text, index)
+            return self._with_instance(daemon, text, index)
         # The old form, IF NAME ID, has no option names: word 2 is the instance, and word 3 is the ID.
         if index == 2:
-            return self._instance(daemon, option, index)
+            return self._with_instance(daemon, option, index)
         if index == 3 and daemon.instance:
             _, id_kind = _SYNC_NUMBERS["id"]
             number = id_kind.read(option, index)
@@ -340,13 +342,13 @@ class SyncDaemonLine(Kind):
             )
         raise BadValue(f"`{option}` is not an option of lvs_sync_daemon", word=index)
 
-    def _argument(self, option: str, index: int, words: enumerate[str]) -> tuple[int, str]:
+    def _next_argument(self, option: str, index: int, words: enumerate[str]) -> tuple[int, str]:
         index, text = next(words, (index, ""))
         if not text:
             raise BadValue(f"`{option}` has no value", word=index)
         return index, text
 
-    def _instance(self, daemon: LvsSyncDaemon, name: str, index: int) -> LvsSyncDaemon:
+    def _with_instance(self, daemon: LvsSyncDaemon, name: str, index: int) -> LvsSyncDaemon:
         if daemon.instance is not None:
             raise BadValue(f"the instance is already {daemon.instance}", word=index)
         return replace(daemon, instance=name)
@@ -371,7 +373,7 @@ def _outranks(later: BadValue, earlier: BadValue) -> bool:
     return earlier_is_warning or (earlier_is_harmless and later_is_error)
 
 
-def _multicast(address: Address, index: int) -> Address:
+def _require_multicast(address: Address, index: int) -> Address:
     if not address.is_multicast:
         raise BadValue(f"`{address}` is not a multicast address", word=index, code="bad-address")
     return address

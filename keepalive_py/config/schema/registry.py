@@ -27,11 +27,11 @@ class Grammar:
         self.title = title
         self.block = block
         self._additions = additions
-        self._own_additions = additions.get(block, {})
-        self._inner: dict[str, Grammar] = {}
+        self._block_additions = additions.get(block, {})
+        self._inner_grammars: dict[str, Grammar] = {}
 
     @cached_property
-    def _known(self) -> dict[str, Keyword]:
+    def _by_name(self) -> dict[str, Keyword]:
         """The declared keywords by name and alias, and the additions that `find` has created."""
         # A block class lists in `WITHOUT` the inherited keywords that it does not accept.
         without = getattr(self.block, "WITHOUT", ())
@@ -44,10 +44,10 @@ class Grammar:
 
     def find(self, word: str) -> Keyword | None:
         """Return the keyword with this name, alias or former name."""
-        keyword = self._known.get(word)
-        if keyword is None and word in self._own_additions:
-            keyword = self._own_additions[word]()
-            self._known[word] = keyword
+        keyword = self._by_name.get(word)
+        if keyword is None and word in self._block_additions:
+            keyword = self._block_additions[word]()
+            self._by_name[word] = keyword
         return keyword or self._find_former(word)
 
     def _find_former(self, word: str) -> Keyword | None:
@@ -55,21 +55,23 @@ class Grammar:
         keyword leads to its successor."""
         if reason := IGNORED_KEYWORDS.get(self.title, {}).get(word):
             return Keyword(word, Ignored(), since="ours", no_effect_reason=reason)
-        return self._known.get(KEYWORDS.get(self.title, {}).get(word, ""))
+        return self._by_name.get(KEYWORDS.get(self.title, {}).get(word, ""))
 
     def inner(self, keyword: Keyword) -> Grammar:
         """Return the grammar of the block that a keyword opens."""
-        if keyword.name not in self._inner:
+        if keyword.name not in self._inner_grammars:
             assert isinstance(keyword.kind, Block)
-            self._inner[keyword.name] = Grammar(keyword.name, keyword.kind.block, self._additions)
-        return self._inner[keyword.name]
+            self._inner_grammars[keyword.name] = Grammar(keyword.name, keyword.kind.block, self._additions)
+        return self._inner_grammars[keyword.name]
 
     @cached_property
     def keywords(self) -> dict[str, Keyword]:
         """All keywords by name and alias."""
-        keywords = {name: keyword for name, keyword in self._known.items() if name not in self._own_additions}
-        for name, create in self._own_additions.items():
-            keywords[name] = self._known.get(name) or create()
+        keywords = {
+            name: keyword for name, keyword in self._by_name.items() if name not in self._block_additions
+        }
+        for name, create in self._block_additions.items():
+            keywords[name] = self._by_name.get(name) or create()
         return keywords
 
     @cached_property

@@ -2,7 +2,7 @@
 
 Each type reads a value from the words of a line (`parse`) and writes it (`write`). `parse` raises `BadValue`
 for an invalid line. That exception may carry a substitute, `used`, which the parser stores after reporting
-the error. Its `meant` is the value that the author evidently intended (see `declarations.BadValue`).
+the error. Its `intended` is the value that the author evidently meant (see `declarations.BadValue`).
 
 For a *lenient* number, keepalived uses the leading digits of an invalid word, such as 80 for `80;`. We do the
 same, and report it. For a lenient time, the digits are used only if a `HARMLESS_TAIL` follows them.
@@ -75,7 +75,7 @@ class Script:
     environment: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
 
 
-def only_word(line: LogicalLine, expected: str) -> str:
+def first_argument(line: LogicalLine, expected: str) -> str:
     """Return the word after the keyword, or raise MissingValue. The parser reports further words."""
     text = line.text(1)
     if text is None:
@@ -125,7 +125,7 @@ class Integer(Kind):
         return f"{self.low}..{self.high}"
 
     def parse(self, line: LogicalLine) -> int:
-        return self.read(only_word(line, f"a number {self.range}"))
+        return self.read(first_argument(line, f"a number {self.range}"))
 
     def read(self, text: str, word: int = 1) -> int:
         """Return the number; raise BadValue."""
@@ -141,25 +141,25 @@ class Integer(Kind):
         else:
             nearest = self.fallback
         if match and match.end() < len(text):  # something follows the digits
-            used = nearest if digits and self.lenient else self.fallback
-            meant = value if digits and HARMLESS_TAIL.fullmatch(text, match.end()) else UNSET
-            raise self._refusal(f"`{text}` is not a number", word, used, meant)
+            substitute = nearest if digits and self.lenient else self.fallback
+            intended = value if digits and HARMLESS_TAIL.fullmatch(text, match.end()) else UNSET
+            raise self._error(f"`{text}` is not a number", word, substitute, intended)
         if not in_range:
-            raise self._refusal(f"`{text}` is outside {self.range}", word, nearest, value)
+            raise self._error(f"`{text}` is outside {self.range}", word, nearest, value)
         return value
 
-    def _refusal(self, summary: str, word: int, used: int | None, meant: int) -> BadValue:
+    def _error(self, summary: str, word: int, substitute: int | None, intended: int) -> BadValue:
         return BadValue(
             summary,
             expected=f"a number {self.range}",
             word=word,
             code="bad-number",
             exit_class=ExitClass.NUMBER,
-            used=UNSET if used is None else used,
-            notes=() if used is None else (f"{used} is used",),
-            meant=meant,
+            used=UNSET if substitute is None else substitute,
+            notes=() if substitute is None else (f"{substitute} is used",),
+            intended=intended,
             # If the substitute is what the author meant, no setting is lost, so a reload need not be refused.
-            loses=False if used == meant else None,
+            loses=False if substitute == intended else None,
         )
 
 
@@ -183,32 +183,32 @@ class Seconds(Kind):
         return f"from {decimal(self.low)}"
 
     def parse(self, line: LogicalLine) -> float:
-        text = only_word(line, "a time in seconds")
+        text = first_argument(line, "a time in seconds")
         match = _DECIMAL.match(text)
         sign, whole, decimals = match.groups() if match else ("", "", "")
         value = round(float(f"{sign}{whole[:MAX_DIGITS] or 0}.{decimals or 0}"), 6)
         in_range = self.low <= value <= self.high
-        junk = text[match.end() :] if match else ""
-        if junk:
-            meant = value if whole and HARMLESS_TAIL.fullmatch(junk) else UNSET
-            is_used = meant is not UNSET and self.lenient and in_range
-            raise self._refusal(f"`{text}` is not a number of seconds", value if is_used else None, meant)
+        tail = text[match.end() :] if match else ""
+        if tail:
+            intended = value if whole and HARMLESS_TAIL.fullmatch(tail) else UNSET
+            is_used = intended is not UNSET and self.lenient and in_range
+            raise self._error(f"`{text}` is not a number of seconds", value if is_used else None, intended)
         if not in_range:
-            raise self._refusal(f"`{text}` is out of range", meant=value)
+            raise self._error(f"`{text}` is out of range", intended=value)
         if decimals and len(decimals) > 6:
-            raise self._refusal(f"`{text}` has more than six decimals", value)
+            raise self._error(f"`{text}` has more than six decimals", value)
         return value
 
-    def _refusal(self, summary: str, used: float | None = None, meant: float = UNSET) -> BadValue:
+    def _error(self, summary: str, substitute: float | None = None, intended: float = UNSET) -> BadValue:
         return BadValue(
             summary,
             expected=f"seconds {self.range}",
             code="bad-number",
             exit_class=ExitClass.NUMBER,
-            used=UNSET if used is None else used,
-            notes=() if used is None else (f"{decimal(used)} seconds are used",),
-            meant=meant,
-            loses=None if used is None else False,
+            used=UNSET if substitute is None else substitute,
+            notes=() if substitute is None else (f"{decimal(substitute)} seconds are used",),
+            intended=intended,
+            loses=None if substitute is None else False,
         )
 
     def write(self, value: float) -> str:
@@ -309,7 +309,7 @@ class Word(Kind):
     name: str = "word"
 
     def parse(self, line: LogicalLine) -> str:
-        text = only_word(line, "a word")
+        text = first_argument(line, "a word")
         if self.alone and len(line.words) > 2:
             raise BadValue(f"{line.keyword} takes one word", word=2, code="extra-words")
         if self.limit and len(text) > self.limit:
@@ -349,12 +349,12 @@ class Choice(Kind):
 
     def parse(self, line: LogicalLine) -> Any:
         names = ", ".join(self.values)
-        text = only_word(line, f"one of {names}")
+        text = first_argument(line, f"one of {names}")
         value = self.values.get(text.upper() if self.fold else text)
         if value is None:
-            meant = self.values.get(text.rstrip(";,"), UNSET)
+            intended = self.values.get(text.rstrip(";,"), UNSET)
             raise BadValue(
-                f"`{text}` is not one of {names}", expected=names, code="unknown-choice", meant=meant
+                f"`{text}` is not one of {names}", expected=names, code="unknown-choice", intended=intended
             )
         return value
 
@@ -373,7 +373,7 @@ class IpAddress(Kind):
     name: str = "IP address"
 
     def parse(self, line: LogicalLine) -> Address:
-        return read_address(only_word(line, "an IP address"))
+        return read_address(first_argument(line, "an IP address"))
 
 
 def literal_address(text: str, word: int = 1) -> Address:
@@ -427,7 +427,7 @@ class Interface(Kind):
     name: str = "interface"
 
     def parse(self, line: LogicalLine) -> str:
-        text = only_word(line, "an interface")
+        text = first_argument(line, "an interface")
         if not text:
             raise BadValue("an empty name is no interface", exit_class=None)
         if len(text) > INTERFACE_NAME_LIMIT:
@@ -451,7 +451,7 @@ class Account(Kind):
     name: str = "user [group]"
 
     def parse(self, line: LogicalLine) -> tuple[str, str | None]:
-        return only_word(line, "a user"), line.text(2)
+        return first_argument(line, "a user"), line.text(2)
 
     def write(self, value: tuple[str, str | None]) -> str:
         user, group = value
@@ -496,7 +496,7 @@ class StatusCodes(Kind):
     name: str = "status codes"
 
     def parse(self, line: LogicalLine) -> Ranges:
-        only_word(line, "a status code")
+        first_argument(line, "a status code")
         return joined([self._range(word.text, index) for index, word in enumerate(line.words) if index])
 
     def _range(self, text: str, index: int) -> tuple[int, int]:
@@ -532,7 +532,7 @@ class Digest(Kind):
     name: str = "MD5"
 
     def parse(self, line: LogicalLine) -> bytes:
-        text = only_word(line, "32 hex digits")
+        text = first_argument(line, "32 hex digits")
         if not re.fullmatch(r"[0-9A-Fa-f]{32}", text):
             raise BadValue(f"`{text}` is not an MD5 digest", expected="32 hex digits", code="bad-digest")
         return bytes.fromhex(text)
@@ -566,7 +566,7 @@ class HexBytes(Kind):
     name: str = "hex bytes"
 
     def parse(self, line: LogicalLine) -> bytes:
-        only_word(line, "hex bytes")
+        first_argument(line, "hex bytes")
         return bytes(int(word, 16) for word in _hex_words(line, _HEX_BYTE))
 
     def write(self, value: bytes) -> str:
@@ -738,15 +738,16 @@ class Lines(Kind):
     """A block whose lines are values and not keywords, such as a list of addresses."""
 
     entry: Kind  # the type of each line
-    # made(head, entries, report) builds the value of the block, or returns None to drop the block.
-    made: Callable[[Any, list[Any], Report], Any]
+    # build(head, entries, report) builds the value of the block, or returns None to drop the block.
+    build: Callable[[Any, list[Any], Report], Any]
     head: Kind | None = None
     keyed: bool = False  # as in Block
     name: str = "block of lines"
     # An optional callback for a block that must not lose a line, such as an access list. It is called as
-    # `checked(value, draft, cause, has_empty_include)`, and returns the value to keep. `cause` says why lines
-    # may have been lost, or is "". `has_empty_include` is true if an `include` in the block matched no file.
-    checked: Callable[[Any, Any, str, bool], Any] | None = None
+    # `check_complete(value, draft, cause, has_empty_include)`, and returns the value to keep. `cause` says
+    # why lines may have been lost, or is "". `has_empty_include` is true if an `include` in the block matched
+    # no file.
+    check_complete: Callable[[Any, Any, str, bool], Any] | None = None
 
 
 class Ignored(Kind):

@@ -1,7 +1,8 @@
 """Compare two configurations by meaning, so that order and spelling do not count. Pure.
 
 `diff` returns a flat list of `Change`s. The blocks of both sides are first indexed by a key, such as the
-address of a real server. `_pairs` then reports added and removed keys, and compares the fields of the rest.
+address of a real server. `_diff_indexes` then reports added and removed keys, and compares the fields of the
+rest.
 """
 
 from __future__ import annotations
@@ -76,17 +77,17 @@ ConfigPath = tuple[str, ...]
 def diff(old: Config, new: Config) -> list[Change]:
     """Compare two models: globals first, then services with their servers and checks."""
     return [
-        *_fields(old.global_defs, new.global_defs, ("global_defs",)),
-        *_optional(old.ssl, new.ssl, ("SSL",)),
-        *_named(old.track_files, new.track_files, "track_file"),
-        *_named(old.bfd_instances, new.bfd_instances, "bfd_instance"),
-        *_lists(_group_lines(old), _group_lines(new), "virtual_server_group"),
-        *_lists(_local_lines(old), _local_lines(new), "local_address_group"),
-        *_access_lists(old.allow_lists, new.allow_lists, ALLOW),
-        *_access_lists(old.deny_lists, new.deny_lists, DENY),
-        *_vrrp(old, new),
-        *_extension_changes(_extensions(old), _extensions(new)),
-        *_pairs(*_changed_services(old, new), _service_place, _service_changes),
+        *_diff_fields(old.global_defs, new.global_defs, ("global_defs",)),
+        *_diff_optional_block(old.ssl, new.ssl, ("SSL",)),
+        *_diff_named_blocks(old.track_files, new.track_files, "track_file"),
+        *_diff_named_blocks(old.bfd_instances, new.bfd_instances, "bfd_instance"),
+        *_diff_named_lists(_group_lines(old), _group_lines(new), "virtual_server_group"),
+        *_diff_named_lists(_local_lines(old), _local_lines(new), "local_address_group"),
+        *_diff_access_lists(old.allow_lists, new.allow_lists, ALLOW),
+        *_diff_access_lists(old.deny_lists, new.deny_lists, DENY),
+        *_diff_vrrp(old, new),
+        *_diff_extensions(_index_extensions(old), _index_extensions(new)),
+        *_diff_indexes(*_index_changed_services(old, new), _service_path, _diff_service),
     ]
 
 
@@ -101,7 +102,7 @@ def service_name(service: VirtualServer) -> str:
 # Indexing: which block is compared with which
 
 
-def _numbered(names: Iterable[Hashable], values: Iterable[Any]) -> dict[Hashable, Any]:
+def _index_by_name(names: Iterable[Hashable], values: Iterable[Any]) -> dict[Hashable, Any]:
     """Index values by (name, count), where the count distinguishes values with the same name."""
     result: dict[Hashable, Any] = {}
     for name, value in zip(names, values, strict=True):
@@ -112,26 +113,27 @@ def _numbered(names: Iterable[Hashable], values: Iterable[Any]) -> dict[Hashable
     return result
 
 
-def _changed_services(
+def _index_changed_services(
     old: Config, new: Config
 ) -> tuple[dict[Hashable, VirtualServer], dict[Hashable, VirtualServer]]:
-    """Index the virtual servers of both sides for `_pairs`, without those that are known to be unchanged.
+    """Index the virtual servers of both sides for `_diff_indexes`, without those that are known to be
+    unchanged.
 
     A reload reuses the object of an unchanged virtual server, so identity finds those without a comparison.
     """
     same = set(map(id, old.virtual_servers)) & set(map(id, new.virtual_servers))
     before = [service for service in old.virtual_servers if id(service) not in same]
     after = [service for service in new.virtual_servers if id(service) not in same]
-    return _numbered(map(service_name, before), before), _numbered(map(service_name, after), after)
+    return _index_by_name(map(service_name, before), before), _index_by_name(map(service_name, after), after)
 
 
-def _servers(service: VirtualServer) -> dict[Hashable, RealServer]:
-    return _numbered((server.endpoint for server in service.real_servers), service.real_servers)
+def _index_servers(service: VirtualServer) -> dict[Hashable, RealServer]:
+    return _index_by_name((server.endpoint for server in service.real_servers), service.real_servers)
 
 
-def _extensions(config: Config) -> dict[Hashable, Any]:
+def _index_extensions(config: Config) -> dict[Hashable, Any]:
     pairs = [(name, block) for name, blocks in config.extensions.items() for block in blocks]
-    return _numbered((name for name, _ in pairs), (block for _, block in pairs))
+    return _index_by_name((name for name, _ in pairs), (block for _, block in pairs))
 
 
 def _group_lines(config: Config) -> dict[str, list[str]]:
@@ -144,11 +146,11 @@ def _local_lines(config: Config) -> dict[str, list[str]]:
     return {name: [str(span) for span in group.addresses] for name, group in groups.items()}
 
 
-def _access_lists(
+def _diff_access_lists(
     old: Mapping[str, AccessList], new: Mapping[str, AccessList], block: str
 ) -> Iterable[Change]:
     """Compare access lists. Only those that differ are converted to text, as one can have 100,000 lines."""
-    return _lists(_differing_lists(old, new), _differing_lists(new, old), block)
+    return _diff_named_lists(_differing_lists(old, new), _differing_lists(new, old), block)
 
 
 def _differing_lists(
@@ -164,31 +166,34 @@ def _differing_lists(
 # Comparing
 
 
-def _pairs(
+def _diff_indexes(
     old: Mapping[Hashable, Any],
     new: Mapping[Hashable, Any],
-    place: Callable[[Any], ConfigPath],
-    inside: Callable[[Any, Any, ConfigPath], Iterable[Change]],
+    path_of: Callable[[Any], ConfigPath],
+    diff_block: Callable[[Any, Any, ConfigPath], Iterable[Change]],
 ) -> Iterator[Change]:
-    """Compare two indexes of blocks. `place` returns the path of a block; `inside` compares two blocks."""
+    """Compare two indexes of blocks. `path_of` returns the path of a block; `diff_block` compares two
+    blocks."""
     for key, value in old.items():
         if key not in new:
-            yield Change(ChangeKind.REMOVED, place(value))
+            yield Change(ChangeKind.REMOVED, path_of(value))
     for key, value in new.items():
         if key not in old:
-            yield Change(ChangeKind.ADDED, place(value))
+            yield Change(ChangeKind.ADDED, path_of(value))
         elif old[key] != value:
-            yield from inside(old[key], value, place(value))
+            yield from diff_block(old[key], value, path_of(value))
 
 
-def _fields(old: Any, new: Any, place: ConfigPath, skip: tuple[str, ...] = ()) -> Iterator[Change]:
+def _diff_fields(old: Any, new: Any, path: ConfigPath, skip: tuple[str, ...] = ()) -> Iterator[Change]:
     """Compare the fields of two blocks of the same class."""
     block: type = type(new)
-    for name, label, kind in _labels(block):
+    for name, label, kind in _compared_fields(block):
         before = getattr(old, name)
         after = getattr(new, name)
         if before != after and name not in skip:
-            yield Change(ChangeKind.CHANGED, place, label, _written(before, kind), _written(after, kind))
+            yield Change(
+                ChangeKind.CHANGED, path, label, _format_setting(before, kind), _format_setting(after, kind)
+            )
 
 
 class _ComparedField(NamedTuple):
@@ -198,7 +203,7 @@ class _ComparedField(NamedTuple):
 
 
 @cache
-def _labels(block: type) -> tuple[_ComparedField, ...]:
+def _compared_fields(block: type) -> tuple[_ComparedField, ...]:
     # Reversed, so that the keyword of the field itself wins over extra keywords that set the same field.
     keywords = {keyword.into: keyword for keyword in reversed(list(keywords_of(block)))}
     labels: list[_ComparedField] = []
@@ -213,7 +218,7 @@ def _labels(block: type) -> tuple[_ComparedField, ...]:
     return tuple(labels)
 
 
-def _written(value: Any, kind: Kind | None) -> str:
+def _format_setting(value: Any, kind: Kind | None) -> str:
     """Return a command, or the lines of a list, as a file has them, and other values as `shown` does."""
     if kind is not None and isinstance(value, Script):
         return kind.write(value)
@@ -241,11 +246,11 @@ def shown(value: Any) -> str:
     if isinstance(value, Script):
         return value.command
     if dataclasses.is_dataclass(value) and type(value).__str__ is object.__str__:
-        return _block_shown(value)
+        return _format_block(value)
     return str(value)
 
 
-def _block_shown(value: Any) -> str:
+def _format_block(value: Any) -> str:
     """Format the settings that differ from the default, as KEYWORD=VALUE."""
     parts = []
     for field in dataclasses.fields(value):
@@ -257,19 +262,19 @@ def _block_shown(value: Any) -> str:
     return f"({', '.join(parts)})"
 
 
-def _optional(old: Any, new: Any, place: ConfigPath) -> Iterator[Change]:
+def _diff_optional_block(old: Any, new: Any, path: ConfigPath) -> Iterator[Change]:
     if old is None or new is None:
         if old is not new:
-            yield Change(ChangeKind.ADDED if old is None else ChangeKind.REMOVED, place)
+            yield Change(ChangeKind.ADDED if old is None else ChangeKind.REMOVED, path)
     else:
-        yield from _fields(old, new, place)
+        yield from _diff_fields(old, new, path)
 
 
-def _named(old: Mapping[str, Any], new: Mapping[str, Any], keyword: str) -> Iterator[Change]:
-    return _pairs(old, new, lambda block: (f"{keyword} {block.name}",), _fields)  # type: ignore[arg-type]
+def _diff_named_blocks(old: Mapping[str, Any], new: Mapping[str, Any], keyword: str) -> Iterator[Change]:
+    return _diff_indexes(old, new, lambda block: (f"{keyword} {block.name}",), _diff_fields)  # type: ignore[arg-type]
 
 
-def _vrrp(old: Config, new: Config) -> Iterator[Change]:
+def _diff_vrrp(old: Config, new: Config) -> Iterator[Change]:
     """Compare the top-level blocks of VRRP.
 
     Lists such as `static_routes` are compared line by line, named blocks field by field, and all other blocks
@@ -283,82 +288,88 @@ def _vrrp(old: Config, new: Config) -> Iterator[Change]:
             continue
         if isinstance(kind, Lines):
             write = kind.entry.write
-            yield from _line_changes([*map(write, before)], [*map(write, after)], (keyword.name,))
+            yield from _diff_lines([*map(write, before)], [*map(write, after)], (keyword.name,))
         elif keyword.name == "vrrp_script":
-            yield from _pairs(before, after, lambda block: (f"vrrp_script {block.name}",), _checked_changes)
+            yield from _diff_indexes(
+                before, after, lambda block: (f"vrrp_script {block.name}",), _diff_block_with_checks
+            )
         elif isinstance(kind, Block) and kind.keyed:
-            yield from _named(before, after, keyword.name)
+            yield from _diff_named_blocks(before, after, keyword.name)
         else:
             yield Change(ChangeKind.CHANGED, (keyword.name,), "content", shown(before), shown(after))
 
 
-def _lists(old: Mapping[str, list[str]], new: Mapping[str, list[str]], keyword: str) -> Iterator[Change]:
+def _diff_named_lists(
+    old: Mapping[str, list[str]], new: Mapping[str, list[str]], keyword: str
+) -> Iterator[Change]:
     """Compare named lists, such as groups, line by line."""
     for name in dict.fromkeys([*old, *new]):
-        place = (f"{keyword} {name}",)
+        path = (f"{keyword} {name}",)
         if name not in new:
-            yield Change(ChangeKind.REMOVED, place)
+            yield Change(ChangeKind.REMOVED, path)
         elif name not in old:
-            yield Change(ChangeKind.ADDED, place)
+            yield Change(ChangeKind.ADDED, path)
         else:
-            yield from _line_changes(old[name], new[name], place)
+            yield from _diff_lines(old[name], new[name], path)
 
 
-def _line_changes(old: list[str], new: list[str], place: ConfigPath) -> Iterator[Change]:
+def _diff_lines(old: list[str], new: list[str], path: ConfigPath) -> Iterator[Change]:
     before = dict.fromkeys(old)
     after = dict.fromkeys(new)
     for line in before:
         if line not in after:
-            yield Change(ChangeKind.REMOVED, (*place, line))
+            yield Change(ChangeKind.REMOVED, (*path, line))
     for line in after:
         if line not in before:
-            yield Change(ChangeKind.ADDED, (*place, line))
+            yield Change(ChangeKind.ADDED, (*path, line))
 
 
-def _extension_changes(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iterator[Change]:
+def _diff_extensions(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iterator[Change]:
     """Compare the blocks of extensions."""
     for key in dict.fromkeys([*old, *new]):
         before = old.get(key)
         after = new.get(key)
         if before == after:
             continue
-        # The key is (keyword, count), from `_numbered`.
-        place = (str(key[0]) if isinstance(key, tuple) else str(key),)
+        # The key is (keyword, count), from `_index_by_name`.
+        path = (str(key[0]) if isinstance(key, tuple) else str(key),)
         if before is None:
-            yield Change(ChangeKind.ADDED, place)
+            yield Change(ChangeKind.ADDED, path)
         elif after is None:
-            yield Change(ChangeKind.REMOVED, place)
+            yield Change(ChangeKind.REMOVED, path)
         elif dataclasses.is_dataclass(after) and type(before) is type(after):
-            yield from _fields(before, after, place)
+            yield from _diff_fields(before, after, path)
         else:
-            yield Change(ChangeKind.CHANGED, place, "content", "(old)", "(new)")
+            yield Change(ChangeKind.CHANGED, path, "content", "(old)", "(new)")
 
 
-def _service_place(service: VirtualServer) -> ConfigPath:
+def _service_path(service: VirtualServer) -> ConfigPath:
     return (service_name(service),)
 
 
-def _service_changes(old: VirtualServer, new: VirtualServer, place: ConfigPath) -> Iterator[Change]:
+def _diff_service(old: VirtualServer, new: VirtualServer, path: ConfigPath) -> Iterator[Change]:
     # The real servers are compared below. The other skipped fields make up the service's name.
-    yield from _fields(old, new, place, skip=("real_servers", "protocol", "endpoint", "fwmark", "group"))
+    yield from _diff_fields(old, new, path, skip=("real_servers", "protocol", "endpoint", "fwmark", "group"))
 
-    def server_place(server: RealServer) -> ConfigPath:
+    def server_path(server: RealServer) -> ConfigPath:
         if server.is_pattern:
-            return (*place, f"{server.block_name} {server.label}")
-        return (*place, f"{server.block_name} {server.endpoint.address} {server.endpoint.port}")
+            return (*path, f"{server.block_name} {server.label}")
+        return (*path, f"{server.block_name} {server.endpoint.address} {server.endpoint.port}")
 
-    yield from _pairs(_servers(old), _servers(new), server_place, _checked_changes)
+    yield from _diff_indexes(_index_servers(old), _index_servers(new), server_path, _diff_block_with_checks)
 
 
-def _checked_changes(
-    old: RealServer | TrackScript, new: RealServer | TrackScript, place: ConfigPath
+def _diff_block_with_checks(
+    old: RealServer | TrackScript, new: RealServer | TrackScript, path: ConfigPath
 ) -> Iterator[Change]:
     """Compare two blocks that have checks."""
-    yield from _fields(old, new, place, skip=("checks", "endpoint"))
-    yield from _pairs(*_matched(old.checks, new.checks), lambda check: (*place, check.KIND), _fields)
+    yield from _diff_fields(old, new, path, skip=("checks", "endpoint"))
+    yield from _diff_indexes(
+        *_index_checks(old.checks, new.checks), lambda check: (*path, check.KIND), _diff_fields
+    )
 
 
-def _matched(
+def _index_checks(
     old: Iterable[CheckConfig], new: Iterable[CheckConfig]
 ) -> tuple[dict[Hashable, CheckConfig], dict[Hashable, CheckConfig]]:
     """Index the checks of both sides so that checks to be compared have the same key.
@@ -377,6 +388,6 @@ def _matched(
             new_by_key[key] = check
             before.remove(same)
             after.remove(check)
-    old_by_key.update(_numbered((check.KIND for check in before), before))
-    new_by_key.update(_numbered((check.KIND for check in after), after))
+    old_by_key.update(_index_by_name((check.KIND for check in before), before))
+    new_by_key.update(_index_by_name((check.KIND for check in after), after))
     return old_by_key, new_by_key

@@ -28,35 +28,35 @@ __all__ = ["format_text"]
 class _Line:
     """A physical line, with its position in the nesting of blocks."""
 
-    text: str  # without outer blanks, unless `fixed`
+    text: str  # without outer blanks, unless `is_verbatim`
     original: str
-    depth: int
-    before: int  # the number of open blocks
-    after: int
-    fixed: bool = False
-    comment: bool = False
-    head: bool = False  # it is a plain keyword line, to which a `{` can be appended
-    block: bool = False  # it opens a block, which may end on the same line
+    indent_level: int
+    depth_before: int  # the number of open blocks
+    depth_after: int
+    is_verbatim: bool = False
+    is_comment: bool = False
+    accepts_brace: bool = False  # it is a plain keyword line, to which a `{` can be appended
+    opens_block: bool = False  # it opens a block, which may end on the same line
 
     @property
-    def blank(self) -> bool:
-        return not self.text and not self.fixed
+    def is_blank(self) -> bool:
+        return not self.text and not self.is_verbatim
 
 
 def format_text(text: str, indent: str = "    ") -> str:
     """Return `text` in canonical layout. Formatting the result again does not change it."""
-    parsed = _parsed(text.removesuffix("\n").split("\n"))
-    lines = _spaced(_braces_joined(parsed, indent))
-    laid_out = [_laid_out(line, indent) for line in lines]
+    parsed = _parse_lines(text.removesuffix("\n").split("\n"))
+    lines = _normalize_blank_lines(_join_braces(parsed, indent))
+    laid_out = [_indent_line(line, indent) for line in lines]
     return "\n".join([*laid_out, ""]) if laid_out else ""
 
 
-def _laid_out(line: _Line, indent: str) -> str:
+def _indent_line(line: _Line, indent: str) -> str:
     """Return the indented line. If indenting would make it too long for the reader, return the original
     line."""
-    if line.fixed or not line.text:
+    if line.is_verbatim or not line.text:
         return line.text
-    laid_out = indent * line.depth + line.text
+    laid_out = indent * line.indent_level + line.text
     return laid_out if _fits(laid_out) else line.original
 
 
@@ -73,7 +73,7 @@ def _is_broken(line: str) -> bool:
 # Reading
 
 
-def _parsed(physical: list[str]) -> Iterator[_Line]:
+def _parse_lines(physical: list[str]) -> Iterator[_Line]:
     depth = 0
     conditions = _Conditions()
     lines = iter(physical)
@@ -81,17 +81,17 @@ def _parsed(physical: list[str]) -> Iterator[_Line]:
         original = original.rstrip("\r")
         text = original.strip(BLANKS)
         if _is_broken(original):
-            yield _Line(original, original, depth, depth, depth, fixed=True)
+            yield _Line(original, original, depth, depth, depth, is_verbatim=True)
         elif not text or text[0] in "#!":
-            yield _Line(text, original, depth, depth, depth, comment=bool(text))
+            yield _Line(text, original, depth, depth, depth, is_comment=bool(text))
         elif _may_define_lines(original):
             # A multi-line definition is kept exactly as it is. This consumes its further lines from `lines`.
-            for kept in (original, *_further_lines(lines)):
-                yield _Line(kept, kept, depth, depth, depth, fixed=True)
+            for verbatim in (original, *_continuation_lines(lines)):
+                yield _Line(verbatim, verbatim, depth, depth, depth, is_verbatim=True)
         else:
-            line = conditions.aligned(_code(text, original, depth))
+            line = conditions.align(_parse_code_line(text, original, depth))
             yield line
-            depth = line.after
+            depth = line.depth_after
 
 
 def _may_define_lines(line: str) -> bool:
@@ -106,7 +106,7 @@ def _without_comment(line: str) -> str:
     return code.text
 
 
-def _further_lines(lines: Iterator[str]) -> Iterator[str]:
+def _continuation_lines(lines: Iterator[str]) -> Iterator[str]:
     """Yield the further lines of a multi-line definition.
 
     An empty line ends it. A broken line, or one with only blanks or a comment, does not."""
@@ -119,8 +119,9 @@ def _further_lines(lines: Iterator[str]) -> Iterator[str]:
             return
 
 
-def _code(text: str, original: str, depth: int) -> _Line:
-    """Analyze a line that is neither blank nor a comment. `depth` is the number of open blocks before it."""
+def _parse_code_line(text: str, original: str, depth: int) -> _Line:
+    """Analyze a line that is neither blank nor a comment. `indent_level` is the number of open blocks before
+    it."""
     plain = _plain_parts(text)
     is_plain_code = False
     if plain is not None:
@@ -130,7 +131,7 @@ def _code(text: str, original: str, depth: int) -> _Line:
     shape = _shape(text)
     after = depth
     for token in shape:
-        after = max(0, after + _STEP[token])
+        after = max(0, after + _DEPTH_CHANGE[token])
     closing = len(shape) - len(shape.lstrip("}"))  # the closing braces at its start
     return _Line(
         text,
@@ -138,12 +139,12 @@ def _code(text: str, original: str, depth: int) -> _Line:
         max(0, depth - closing),
         depth,
         after,
-        head=is_plain_code and set(shape) == {"w"},
-        block="{" in shape,
+        accepts_brace=is_plain_code and set(shape) == {"w"},
+        opens_block="{" in shape,
     )
 
 
-_STEP = {"{": 1, "}": -1, "w": 0}
+_DEPTH_CHANGE = {"{": 1, "}": -1, "w": 0}
 _PART = re.compile(r"""[{}]|(?:[^{}"]|"[^"]*")+""")
 
 
@@ -206,15 +207,25 @@ class _Conditions:
         self._condition = ""
         self._last: _Line | None = None
 
-    def aligned(self, line: _Line) -> _Line:
+    def align(self, line: _Line) -> _Line:
         """Return the line, with the nesting of the previous line if it is an alternative to that."""
         last = self._last
         last_condition = self._condition
         first_word = _FIRST_WORD.match(line.text)
         self._condition = first_word.group() if first_word else ""
         is_alternative = bool(last_condition and self._condition and last_condition != self._condition)
-        if last and is_alternative and last.after - last.before == line.after - line.before:
-            line = replace(line, depth=last.depth, before=last.before, after=last.after, block=False)
+        if (
+            last
+            and is_alternative
+            and last.depth_after - last.depth_before == line.depth_after - line.depth_before
+        ):
+            line = replace(
+                line,
+                indent_level=last.indent_level,
+                depth_before=last.depth_before,
+                depth_after=last.depth_after,
+                opens_block=False,
+            )
         self._last = line
         return line
 
@@ -222,16 +233,16 @@ class _Conditions:
 # Writing
 
 
-def _braces_joined(lines: Iterator[_Line], indent: str) -> list[_Line]:
+def _join_braces(lines: Iterator[_Line], indent: str) -> list[_Line]:
     """A `{` that begins a line goes to the end of the keyword line before it."""
     joined: list[_Line] = []
     for line in lines:
         last = _index_of_last_nonblank(joined)
-        starts_with_brace = line.text.startswith("{") and not line.fixed
-        if starts_with_brace and last is not None and joined[last].head:
-            both = _both(joined[last], line)
-            if _fits(indent * both.depth + both.text):
-                joined[last:] = [both]
+        starts_with_brace = line.text.startswith("{") and not line.is_verbatim
+        if starts_with_brace and last is not None and joined[last].accepts_brace:
+            combined = _append_brace(joined[last], line)
+            if _fits(indent * combined.indent_level + combined.text):
+                joined[last:] = [combined]
                 continue
         joined.append(line)
     return joined
@@ -239,25 +250,30 @@ def _braces_joined(lines: Iterator[_Line], indent: str) -> list[_Line]:
 
 def _index_of_last_nonblank(lines: list[_Line]) -> int | None:
     for index in reversed(range(len(lines))):
-        if not lines[index].blank:
+        if not lines[index].is_blank:
             return index
     return None
 
 
-def _both(head: _Line, brace: _Line) -> _Line:
-    return replace(brace, text=f"{head.text} {brace.text}", depth=head.depth, before=head.before)
+def _append_brace(head: _Line, brace: _Line) -> _Line:
+    return replace(
+        brace,
+        text=f"{head.text} {brace.text}",
+        indent_level=head.indent_level,
+        depth_before=head.depth_before,
+    )
 
 
-def _spaced(lines: list[_Line]) -> Iterator[_Line]:
+def _normalize_blank_lines(lines: list[_Line]) -> Iterator[_Line]:
     """Yield the lines with blank lines added where they are wanted, and removed where they are needless."""
     wanted = _wanted_blanks(lines)
     last: _Line | None = None
     had_blank = False
     for index, line in enumerate(lines):
-        if line.blank:
+        if line.is_blank:
             had_blank = True
             continue
-        if last is not None and (index in wanted or (had_blank and _may_be_apart(last, line))):
+        if last is not None and (index in wanted or (had_blank and _allows_blank_between(last, line))):
             yield _BLANK
         yield line
         last = line
@@ -267,10 +283,10 @@ def _spaced(lines: list[_Line]) -> Iterator[_Line]:
 _BLANK = _Line("", "", 0, 0, 0)
 
 
-def _may_be_apart(above: _Line, below: _Line) -> bool:
+def _allows_blank_between(above: _Line, below: _Line) -> bool:
     """Return whether a blank line may stay between two lines: not after a `{`, and not before a `}`."""
-    above_opens = above.after > above.before and not above.fixed
-    below_closes = below.depth < below.before
+    above_opens = above.depth_after > above.depth_before and not above.is_verbatim
+    below_closes = below.indent_level < below.depth_before
     return not above_opens and not below_closes
 
 
@@ -278,16 +294,16 @@ def _wanted_blanks(lines: list[_Line]) -> set[int]:
     """The indexes of the lines that need a blank line before them: a top-level block with
     the comments just above it, and what follows such a block."""
     blank_before: set[int] = set()
-    comments = 0
-    ended = False
+    comments_above = 0
+    follows_top_block = False
     for index, line in enumerate(lines):
-        if line.blank:
-            comments = 0
+        if line.is_blank:
+            comments_above = 0
             continue
-        if ended:
+        if follows_top_block:
             blank_before.add(index)
-        if line.block and line.before == 0:
-            blank_before.add(index - comments)
-        ended = line.after == 0 and (line.before > 0 or line.block)
-        comments = comments + 1 if line.comment else 0
+        if line.opens_block and line.depth_before == 0:
+            blank_before.add(index - comments_above)
+        follows_top_block = line.depth_after == 0 and (line.depth_before > 0 or line.opens_block)
+        comments_above = comments_above + 1 if line.is_comment else 0
     return blank_before

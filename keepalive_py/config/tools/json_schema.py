@@ -49,23 +49,23 @@ Json = dict[str, Any]
 def schema(language: Language) -> Json:
     """Build the schema. Each block is described once, under `$defs`."""
     blocks: dict[str, Json] = {}
-    top = _object(language.top, blocks)
+    top = _block_schema(language.top, blocks)
     return {"$schema": DIALECT, "title": "keepalived.conf, as keepalive_py reads it", **top, "$defs": blocks}
 
 
-def _object(grammar: Grammar, blocks: dict[str, Json]) -> Json:
+def _block_schema(grammar: Grammar, blocks: dict[str, Json]) -> Json:
     properties: Json = {HEAD: {"type": "string", "description": "The words behind the keyword."}}
     # `grammar.keywords` has an entry for each alias too. The inner dict leaves one entry for each keyword.
     for keyword in {keyword.name: keyword for keyword in grammar.keywords.values()}.values():
-        properties[keyword.name] = _property(keyword, grammar, blocks)
+        properties[keyword.name] = _keyword_schema(keyword, grammar, blocks)
     for former, present in KEYWORDS.get(grammar.title, {}).items():
         properties[former] = {**properties[present], "deprecated": True}
     return {"type": "object", "additionalProperties": False, "properties": properties}
 
 
-def _property(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Json:
-    result = _of_kind(keyword, grammar, blocks)
-    if _is_many(keyword):
+def _keyword_schema(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Json:
+    result = _value_schema(keyword, grammar, blocks)
+    if _is_array(keyword):
         result = {"type": "array", "items": result}
     details = {"description": keyword.doc, "x-unit": keyword.unit, "x-since": keyword.since}
     if keyword.aliases:
@@ -75,7 +75,7 @@ def _property(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Js
     return {**result, **{name: text for name, text in details.items() if text}}
 
 
-def _is_many(keyword: Keyword) -> bool:
+def _is_array(keyword: Keyword) -> bool:
     """Return whether the keyword can occur several times, so that its JSON value is an array of
     occurrences."""
     kind = keyword.kind
@@ -85,7 +85,7 @@ def _is_many(keyword: Keyword) -> bool:
     return keyword.repeated or (isinstance(kind, Block) and kind.keyed)
 
 
-def _of_kind(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Json:
+def _value_schema(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Json:
     kind = keyword.kind
     if isinstance(kind, Block):
         inner = grammar.blocks[keyword.name]
@@ -93,7 +93,7 @@ def _of_kind(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Jso
         if name not in blocks:
             # Reserve the name first, so that the block comes before its inner blocks in `$defs`.
             blocks[name] = {}
-            blocks[name] = _object(inner, blocks)
+            blocks[name] = _block_schema(inner, blocks)
         return {"$ref": f"#/$defs/{name}"}
     if isinstance(kind, Lines):
         lines: Json = {"type": "array", "items": {"type": "string"}}
@@ -101,10 +101,10 @@ def _of_kind(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Jso
             return lines
         properties = {HEAD: {"type": "string"}, "lines": lines}
         return {"type": "object", "additionalProperties": False, "properties": properties}
-    return _scalar(kind.kind if isinstance(kind, LogOnly) else kind)
+    return _scalar_schema(kind.kind if isinstance(kind, LogOnly) else kind)
 
 
-def _scalar(kind: Kind) -> Json:
+def _scalar_schema(kind: Kind) -> Json:
     match kind:
         case Flag() | Switch():
             return {"type": "boolean"}
@@ -125,44 +125,46 @@ def _scalar(kind: Kind) -> Json:
 
 def as_plain(config: Config) -> Json:
     """Convert a model to JSON values: all settings in force with their defaults; None is left out."""
-    values = _block(config)
+    values = _block_to_json(config)
     extra_keywords = {keyword.name: keyword for keyword in Config.EXTRA_KEYWORDS}
     # Some top-level keywords, such as `net_namespace`, are stored in `global_defs`.
     for keyword in extra_keywords.values():
         if hasattr(config.global_defs, keyword.into):
-            values.setdefault(keyword.name, _value(keyword, getattr(config.global_defs, keyword.into), None))
+            values.setdefault(
+                keyword.name, _setting_to_json(keyword, getattr(config.global_defs, keyword.into), None)
+            )
     values["virtual_server"] = [
-        {HEAD: ServiceHead().write(Service(vs.endpoint, vs.fwmark, vs.group)), **_block(vs)}
+        {HEAD: ServiceHead().write(Service(vs.endpoint, vs.fwmark, vs.group)), **_block_to_json(vs)}
         for vs in config.virtual_servers
     ]
     _add_named_lists(values, config)
     for name, blocks in config.extensions.items():
-        values[name] = [_extension(block) for block in blocks]
+        values[name] = [_extension_to_json(block) for block in blocks]
     return {name: value for name, value in values.items() if value is not None}
 
 
 def _add_named_lists(values: Json, config: Config) -> None:
     for name, group in config.groups.items():
         values.setdefault("virtual_server_group", []).append(
-            _lines(name, "virtual_server_group", group.members)
+            _list_to_json(name, "virtual_server_group", group.members)
         )
     for name, local in config.local_address_groups.items():
-        lines = _lines(name, "local_address_group", local.addresses)
+        lines = _list_to_json(name, "local_address_group", local.addresses)
         values.setdefault("local_address_group", []).append(lines)
     for block, lists in ((ALLOW, config.allow_lists), (DENY, config.deny_lists)):
         for name, clients in lists.items():
-            values.setdefault(block, []).append(_lines(name, block, clients.entries))
+            values.setdefault(block, []).append(_list_to_json(name, block, clients.entries))
 
 
 def own_settings(block: Any) -> Json:
     """Return the values of a virtual server, real server or check, without its servers and checks."""
     if isinstance(block, VirtualServer):
         values = {
-            **_block(dataclasses.replace(block, real_servers=()), SERVER_BLOCKS),
+            **_block_to_json(dataclasses.replace(block, real_servers=()), SERVER_BLOCKS),
             **dict(block.defaults),
         }
     else:
-        values = _block(dataclasses.replace(block, checks=()) if hasattr(block, "checks") else block)
+        values = _block_to_json(dataclasses.replace(block, checks=()) if hasattr(block, "checks") else block)
     if isinstance(block, NetworkCheckConfig):
         values |= {"connect_ip": str(block.target.address), "connect_port": block.target.port}
     # Return numbers and texts as plain values, and not in the quoted spelling of the file.
@@ -173,33 +175,39 @@ def own_settings(block: Any) -> Json:
     return values
 
 
-def _extension(block: Any) -> Json:
+def _extension_to_json(block: Any) -> Json:
     title = getattr(block, "name", None)
     head = {} if title is None else {HEAD: str(title)}
-    return {**head, **_block(block)}
+    return {**head, **_block_to_json(block)}
 
 
-def _lines(name: str, keyword: str, entries: Iterable[Any]) -> Json:
+def _list_to_json(name: str, keyword: str, entries: Iterable[Any]) -> Json:
     kind = next(declared.kind for declared in keywords_of(Config) if declared.name == keyword)
     assert isinstance(kind, Lines)
     return {HEAD: name, "lines": [kind.entry.write(entry) for entry in entries]}
 
 
 # The keywords that `as_plain` converts itself.
-SPECIAL: Final = frozenset(("virtual_server", "virtual_server_group", "local_address_group", ALLOW, DENY))
+CONVERTED_SEPARATELY: Final = frozenset(
+    ("virtual_server", "virtual_server_group", "local_address_group", ALLOW, DENY)
+)
 
 
 SERVER_BLOCKS: Final = frozenset(("real_server", "backup_real_server", "dns_pool"))
 
 
-def _block(block: Any, omitted: Collection[str] = ()) -> Json:
+def _block_to_json(block: Any, omitted: Collection[str] = ()) -> Json:
     """Convert a block to a JSON object, without the `omitted` keywords."""
     values: Json = {}
     fields = {field.name for field in dataclasses.fields(block)}
     without = (*getattr(type(block), "WITHOUT", ()), *omitted)
     for keyword in keywords_of(type(block)):
-        if keyword.into in fields and keyword.name not in without and keyword.name not in SPECIAL:
-            value = _value(keyword, getattr(block, keyword.into), block)
+        if (
+            keyword.into in fields
+            and keyword.name not in without
+            and keyword.name not in CONVERTED_SEPARATELY
+        ):
+            value = _setting_to_json(keyword, getattr(block, keyword.into), block)
             if value is not None:
                 values[keyword.name] = value
     if isinstance(block, VirtualServer) and block.has_dns_pools:
@@ -208,9 +216,9 @@ def _block(block: Any, omitted: Collection[str] = ()) -> Json:
     if hasattr(block, "extra_values"):
         keywords = {keyword.name: keyword for keyword in keywords_of(type(block))}
         for name, value in block.extra_values():
-            _put(values, keywords[name], _value(keywords[name], value, block))
+            _add_setting(values, keywords[name], _setting_to_json(keywords[name], value, block))
     if hasattr(block, "checks"):
-        _checks(values, block.checks)
+        _add_checks(values, block.checks)
     return values
 
 
@@ -224,51 +232,51 @@ def _separate_pools(values: Json, vs: VirtualServer) -> None:
             values.setdefault("real_server", []).append(settings)
 
 
-def _put(values: Json, keyword: Keyword, value: Any) -> None:
+def _add_setting(values: Json, keyword: Keyword, value: Any) -> None:
     """Add a value of a keyword."""
     if value is None:
         return
-    if _is_many(keyword):
+    if _is_array(keyword):
         values.setdefault(keyword.name, []).extend(value if isinstance(value, list) else [value])
     else:
         values[keyword.name] = value
 
 
-def _checks(values: Json, checks: Iterable[CheckConfig]) -> None:
+def _add_checks(values: Json, checks: Iterable[CheckConfig]) -> None:
     for check in checks:
-        values.setdefault(check.KIND, []).append(_block(check))
+        values.setdefault(check.KIND, []).append(_block_to_json(check))
 
 
-def _value(keyword: Keyword, value: Any, owner: Any) -> Any:
+def _setting_to_json(keyword: Keyword, value: Any, owner: Any) -> Any:
     kind = keyword.kind.kind if isinstance(keyword.kind, LogOnly) else keyword.kind
     if value is None:
         return None
     if isinstance(kind, Block):
-        return _inner(keyword, kind, value)
+        return _inner_blocks_to_json(keyword, kind, value)
     if isinstance(kind, Lines):
         # A mapping holds named lists, which `as_plain` converts itself.
         return [kind.entry.write(item) for item in value] if not isinstance(value, Mapping) else None
     if keyword.repeated:
-        return [_plain(kind, item, owner) for item in value]
-    return _plain(kind, value, owner)
+        return [_scalar_to_json(kind, item, owner) for item in value]
+    return _scalar_to_json(kind, value, owner)
 
 
-def _inner(keyword: Keyword, kind: Block, value: Any) -> Any:
+def _inner_blocks_to_json(keyword: Keyword, kind: Block, value: Any) -> Any:
     if kind.keyed:
-        return [{HEAD: name, **_block(block)} for name, block in value.items()]
+        return [{HEAD: name, **_block_to_json(block)} for name, block in value.items()]
     if keyword.repeated:
-        return [{**_head(kind, block), **_block(block)} for block in value]
-    return _block(value)
+        return [{**_head_to_json(kind, block), **_block_to_json(block)} for block in value]
+    return _block_to_json(value)
 
 
-def _head(kind: Block, block: Any) -> Json:
+def _head_to_json(kind: Block, block: Any) -> Json:
     """Return the words behind the keyword of a block."""
     if isinstance(kind.head, ServerHead):
         return {HEAD: kind.head.write(block.endpoint)}
     return {} if kind.head is None else {HEAD: str(block.name)}
 
 
-def _plain(kind: Kind, value: Any, owner: Any) -> Any:
+def _scalar_to_json(kind: Kind, value: Any, owner: Any) -> Any:
     if isinstance(kind, (Flag, Switch)) or isinstance(value, bool):
         return bool(value)
     if isinstance(kind, (Integer, Seconds)):

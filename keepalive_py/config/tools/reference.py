@@ -44,7 +44,7 @@ HEADER: Final = (
     "|---|---|---|---|---|---|",
 )
 NONE: Final = "–"
-KINDS_OF_CHECKS: Final = {CheckConfig: "Every check", NetworkCheckConfig: "Every check over the network"}
+BASE_CHECK_HEADINGS: Final = {CheckConfig: "Every check", NetworkCheckConfig: "Every check over the network"}
 SHARED_EXAMPLES: Final = {CheckConfig: EXAMPLE_OF_ANY_CHECK, NetworkCheckConfig: EXAMPLE_OF_NETWORK_CHECK}
 
 
@@ -68,23 +68,29 @@ class KeywordFacts(NamedTuple):
 
 def reference(language: Language) -> str:
     """Build the page with all keywords, one table for each kind of block."""
-    lines = [OPENING, "## The top level", "", *_table(_unique(language.top))]
-    for title, grammar, since in _grammars(language.top):
+    lines = [OPENING, "## The top level", "", *_table(_distinct_keywords(language.top))]
+    for title, grammar, since in _sections(language.top):
         lines += [
             "",
             f"## {title}",
             "",
-            *_show(example_of(grammar.title, grammar.block)),
-            *_about(grammar.block),
+            *_example_paragraph(example_of(grammar.title, grammar.block)),
+            *_inheritance_paragraph(grammar.block),
         ]
-        lines += _table(_own(grammar), since)
-    for block, title in KINDS_OF_CHECKS.items():
-        lines += ["", f"## {title}", "", *_show(SHARED_EXAMPLES[block]), *_table(_declared(block))]
-    lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported()]
+        lines += _table(_unshared_keywords(grammar), since)
+    for block, title in BASE_CHECK_HEADINGS.items():
+        lines += [
+            "",
+            f"## {title}",
+            "",
+            *_example_paragraph(SHARED_EXAMPLES[block]),
+            *_table(_uninherited_keywords(block)),
+        ]
+    lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported_table()]
     return "\n".join(lines) + "\n"
 
 
-def _unsupported() -> list[str]:
+def _unsupported_table() -> list[str]:
     by_reason: dict[str, list[str]] = {}
     for keyword in sorted(UNSUPPORTED_GLOBALS, key=lambda keyword: keyword.name):
         by_reason.setdefault(keyword.no_effect_reason, []).append(f"`{keyword.name}`")
@@ -92,7 +98,7 @@ def _unsupported() -> list[str]:
     return ["| keywords | reason |", "|---|---|", *rows]
 
 
-def _grammars(grammar: Grammar, path: tuple[str, ...] = (), since: str = "") -> Iterator[_Section]:
+def _sections(grammar: Grammar, path: tuple[str, ...] = (), since: str = "") -> Iterator[_Section]:
     """Yield a section for each class of the inner blocks, recursively."""
     seen: set[type] = set()
     for inner in grammar.blocks.values():
@@ -106,22 +112,24 @@ def _grammars(grammar: Grammar, path: tuple[str, ...] = (), since: str = "") -> 
             yield _Section(heading, inner, inner_since)
             # The same holds for the checks of a `dns_pool`.
             if inner.block is not DnsPool:
-                yield from _grammars(inner, names, inner_since)
+                yield from _sections(inner, names, inner_since)
 
 
-def _show(example: Example) -> list[str]:
+def _example_paragraph(example: Example) -> list[str]:
     return ["```", example.text(), "```", "", f"The guide is {example.guide}.", ""]
 
 
-def _about(block: type) -> list[str]:
+def _inheritance_paragraph(block: type) -> list[str]:
     """Return the paragraph that says which keywords a `dns_pool` or a check shares with other sections."""
     if block is DnsPool:
         return ["It also has the keywords and checks of `real_server`.", ""]
     if not issubclass(block, CheckConfig):
         return []
-    own = [f"`{name}` is {_own_default(value)}" for name, value in own_defaults(block).items()]
-    defaults = f" Its own defaults: {', '.join(own)}." if own else ""
-    base = KINDS_OF_CHECKS[NetworkCheckConfig if issubclass(block, NetworkCheckConfig) else CheckConfig]
+    overrides = [
+        f"`{name}` is {_describe_check_default(value)}" for name, value in own_defaults(block).items()
+    ]
+    defaults = f" Its own defaults: {', '.join(overrides)}." if overrides else ""
+    base = BASE_CHECK_HEADINGS[NetworkCheckConfig if issubclass(block, NetworkCheckConfig) else CheckConfig]
     sentence = f"It has the keywords of [{base.lower()}](#{base.lower().replace(' ', '-')})"
     without = [f"`{name}`" for name in block.WITHOUT if name]
     if without:
@@ -134,26 +142,26 @@ def own_defaults(block: type[CheckConfig]) -> dict[str, Any]:
     return {name: value for name, value in block.DEFAULTS.items() if name not in CheckConfig.DEFAULTS}
 
 
-def _own_default(value: Any) -> str:
+def _describe_check_default(value: Any) -> str:
     return f"that of `{value.field}`" if isinstance(value, SameAs) else f"{value:g}"
 
 
-def _own(grammar: Grammar) -> list[Keyword]:
+def _unshared_keywords(grammar: Grammar) -> list[Keyword]:
     """Return the keywords for a block's table: all but those that another section lists."""
     shared = {keyword.name for keyword in UNSUPPORTED_GLOBALS}
     if issubclass(grammar.block, CheckConfig):
         shared = {keyword.name for keyword in keywords_of(NetworkCheckConfig)}
     if grammar.block is DnsPool:
         shared = {keyword.name for keyword in keywords_of(RealServer)} | grammar.blocks.keys()
-    return [keyword for keyword in _unique(grammar) if keyword.name not in shared]
+    return [keyword for keyword in _distinct_keywords(grammar) if keyword.name not in shared]
 
 
-def _unique(grammar: Grammar) -> list[Keyword]:
+def _distinct_keywords(grammar: Grammar) -> list[Keyword]:
     """Return each keyword once. `grammar.keywords` also has an entry for each alias."""
     return list({keyword.name: keyword for keyword in grammar.keywords.values()}.values())
 
 
-def _declared(block: type) -> list[Keyword]:
+def _uninherited_keywords(block: type) -> list[Keyword]:
     """Return the keywords of a class without those of its base."""
     inherited: set[str] = set()
     if block is not CheckConfig:
@@ -162,18 +170,20 @@ def _declared(block: type) -> list[Keyword]:
 
 
 def _table(keywords: Iterable[Keyword], since_of_block: str = "") -> list[str]:
-    rows = [_row(keyword, since_of_block) for keyword in sorted(keywords, key=lambda keyword: keyword.name)]
+    rows = [
+        _table_row(keyword, since_of_block) for keyword in sorted(keywords, key=lambda keyword: keyword.name)
+    ]
     return [*HEADER, *rows] if rows else ["It has no keywords of its own."]
 
 
 def row(keyword: Keyword) -> KeywordFacts:
     return KeywordFacts(
         names=", ".join(f"`{name}`" for name in (keyword.name, *keyword.aliases)),
-        value=_value(keyword),
+        value=_describe_value(keyword),
         unit=keyword.unit,
-        default=_default(keyword),
+        default=_describe_default(keyword),
         since=keyword.since,
-        meaning=_meaning(keyword),
+        meaning=_describe_meaning(keyword),
         status=status(keyword),
     )
 
@@ -186,7 +196,7 @@ def _in_keepalived(since: str) -> str:
     return "no" if since == "ours" else f"since {since}"
 
 
-def _row(keyword: Keyword, since_of_block: str) -> str:
+def _table_row(keyword: Keyword, since_of_block: str) -> str:
     facts = row(keyword)
     meaning = facts.meaning
     if keyword.no_effect_reason:
@@ -196,7 +206,7 @@ def _row(keyword: Keyword, since_of_block: str) -> str:
     return "| " + " | ".join(cell.replace("|", "\\|") or NONE for cell in cells) + " |"
 
 
-def _value(keyword: Keyword) -> str:
+def _describe_value(keyword: Keyword) -> str:
     kind = keyword.kind
     if isinstance(kind, Choice):
         return ", ".join(f"`{word}`" for word in kind.values)
@@ -207,7 +217,7 @@ def _value(keyword: Keyword) -> str:
     return f"{inner.name} {getattr(inner, 'range', '')}".strip()
 
 
-def _default(keyword: Keyword) -> str:
+def _describe_default(keyword: Keyword) -> str:
     kind = keyword.kind
     default = keyword.default
     if keyword.default_text:
@@ -230,7 +240,7 @@ def status(keyword: Keyword) -> str:
     return f"no effect: {keyword.no_effect_reason}" if keyword.no_effect_reason else "does"
 
 
-def _meaning(keyword: Keyword) -> str:
+def _describe_meaning(keyword: Keyword) -> str:
     parts = [keyword.doc]
     if keyword.deprecated:
         parts.append(f"Deprecated: use {keyword.deprecated}.")

@@ -52,8 +52,8 @@ def _headline(diagnostic: Diagnostic, color: bool) -> str:
     summary = printable(diagnostic.summary)
     if not color:
         return f"{where}{kind}: {summary}"
-    loud = "1;" + _COLOURS[diagnostic.severity]
-    return f"{_painted(where, '1')}{_painted(kind, loud)}: {_painted(summary, '1')}"
+    style = "1;" + _COLOURS[diagnostic.severity]
+    return f"{_colored(where, '1')}{_colored(kind, style)}: {_colored(summary, '1')}"
 
 
 def position(span: Span) -> str:
@@ -74,11 +74,11 @@ def _excerpt(diagnostic: Diagnostic, lines: SourceLines, color: bool) -> Iterato
     end = max(span.end_column - 1, span.column)
     shown, marked, before = _window(text, start, end)
     label = f" {printable(diagnostic.label)}" if diagnostic.label else ""
-    pointer = "^" * max(1, _cells(marked)) + label
+    pointer = "^" * max(1, _display_width(marked)) + label
     yield f"{span.line:>5} | {printable(shown)}".rstrip()
     # Repeat the tabs of the source line, so that the caret is aligned with any tab width.
-    pad = "".join(char if char == "\t" else " " * _cells(char) for char in before)
-    yield f"      | {pad}{_painted(pointer, _COLOURS[diagnostic.severity]) if color else pointer}"
+    pad = "".join(char if char == "\t" else " " * _display_width(char) for char in before)
+    yield f"      | {pad}{_colored(pointer, _COLOURS[diagnostic.severity]) if color else pointer}"
 
 
 def _window(text: str, start: int, end: int) -> tuple[str, str, str]:
@@ -89,21 +89,21 @@ def _window(text: str, start: int, end: int) -> tuple[str, str, str]:
 
 
 def _notes(diagnostic: Diagnostic) -> Iterator[str]:
-    where = ", ".join([*_block(diagnostic), *_inclusion(diagnostic.subject)])
+    where = ", ".join([*_enclosing_block(diagnostic), *_include_chain(diagnostic.subject)])
     for note in (where, *diagnostic.notes):
         if note:
             yield f"  note: {printable(note)}"
 
 
-def _block(diagnostic: Diagnostic) -> Iterator[str]:
+def _enclosing_block(diagnostic: Diagnostic) -> Iterator[str]:
     context = diagnostic.context
     if context is not None and diagnostic.context_title:
         same_file = diagnostic.subject is None or context.file == diagnostic.subject.file
-        place = f"line {context.line}" if same_file else f"{context.file}:{context.line}"
-        yield f"in {diagnostic.context_title} ({place})"
+        location = f"line {context.line}" if same_file else f"{context.file}:{context.line}"
+        yield f"in {diagnostic.context_title} ({location})"
 
 
-def _inclusion(span: Span | None) -> Iterator[str]:
+def _include_chain(span: Span | None) -> Iterator[str]:
     """Yield the chain of includes that leads to the file of `span`."""
     words = "included from"
     include = None if span is None else span.origin.included_from
@@ -118,7 +118,7 @@ def printable(text: str) -> str:
     return "".join(char if char.isprintable() or char == "\t" else "\ufffd" for char in text)
 
 
-def _cells(text: str) -> int:
+def _display_width(text: str) -> int:
     """Return the width of the text in a terminal (Unicode Standard Annex 11; a tab counts as one)."""
     width = 0
     for char in text:
@@ -127,7 +127,7 @@ def _cells(text: str) -> int:
     return width
 
 
-def _painted(text: str, style: str) -> str:
+def _colored(text: str, style: str) -> str:
     return f"\x1b[{style}m{text}\x1b[0m" if text else ""
 
 

@@ -65,76 +65,76 @@ def from_ipvsadm(text: str, file: str = "-") -> tuple[list[Found], list[Diagnost
             for _, character in misleading_characters(" ".join(words)):
                 raise ValueError(f"it has the character {character}")
             if words[:1] == ["-A"]:
-                name, entry = _service(words)
-                services[name] = entry
-                reals[name] = []
+                key, service = _parse_service(words)
+                services[key] = service
+                reals[key] = []
             elif words:
-                reals[_service_of_real(words, services)].append(_real(words[3:]))
+                reals[_find_service_key(words, services)].append(_parse_real_server(words[3:]))
         # IndexError and StopIteration come from reading past the last word of the line.
         except (ValueError, IndexError, StopIteration) as error:
             why = str(error) if isinstance(error, ValueError) else "a value is missing"
             summary = f"this is not understood: {line.strip()} ({why})"
             where = Span(Origin(file), number, 1, len(line) + 1)
             errors.append(Diagnostic(Severity.ERROR, "not-ipvsadm", summary, subject=where))
-    return [replace(entry, reals=tuple(reals[name])) for name, entry in services.items()], errors
+    return [replace(service, reals=tuple(reals[key])) for key, service in services.items()], errors
 
 
-def _service(words: list[str]) -> tuple[str, Found]:
+def _parse_service(words: list[str]) -> tuple[str, Found]:
     """Parse a line `-A ...`. Return the key by which its real servers refer to it, and the service."""
     kind = words[1]
-    name = words[2]
+    key = words[2]
     options = words[3:]
     if kind == "-f":
         family = "inet6" if "-6" in options else "inet"
-        entry = Found(f"fwmark {_number(name)}", None, family)
-        name = f"{name} {family}"
+        service = Found(f"fwmark {_parse_number(key)}", None, family)
+        key = f"{key} {family}"
     else:
         if kind not in _PROTOCOLS:
             raise ValueError(f"unknown option {kind}")
-        entry = Found(_head(name), _PROTOCOLS[kind])
-        name = f"{kind} {name}"
-    return name, _settings(entry, options)
+        service = Found(_head(key), _PROTOCOLS[kind])
+        key = f"{kind} {key}"
+    return key, _apply_options(service, options)
 
 
-def _settings(entry: Found, options: list[str]) -> Found:
+def _apply_options(service: Found, options: list[str]) -> Found:
     rest = iter(options)
     for option in rest:
         match option:
             case "-s":
-                entry = replace(entry, scheduler=_name(next(rest)))
+                service = replace(service, scheduler=_plain_word(next(rest)))
             case "-p":
-                entry = replace(entry, persistence=_number(next(rest)))
+                service = replace(service, persistence=_parse_number(next(rest)))
             case "-M":
-                entry = replace(entry, netmask=_granularity(next(rest)))
+                service = replace(service, netmask=_granularity(next(rest)))
             case "-o":
-                entry = replace(entry, flags=(*entry.flags, "ops"))
+                service = replace(service, flags=(*service.flags, "ops"))
             case "-b":
-                entry = replace(entry, flags=(*entry.flags, *map(_name, next(rest).split(","))))
+                service = replace(service, flags=(*service.flags, *map(_plain_word, next(rest).split(","))))
             case "--pe":
-                entry = replace(entry, engine=_name(next(rest)))
+                service = replace(service, engine=_plain_word(next(rest)))
             case "-6":
                 continue
             case _:
                 raise ValueError(f"unknown option {option}")
-    return entry
+    return service
 
 
-def _service_of_real(words: list[str], services: dict[str, Found]) -> str:
+def _find_service_key(words: list[str], services: dict[str, Found]) -> str:
     if words[0] != "-a":
         raise ValueError(f"unknown command {words[0]}")
     kind = words[1]
-    name = words[2]
+    key = words[2]
     options = words[3:]
     if kind == "-f":
-        name = f"{name} {'inet6' if '-6' in options else 'inet'}"
+        key = f"{key} {'inet6' if '-6' in options else 'inet'}"
     else:
-        name = f"{kind} {name}"
-    if name not in services:
+        key = f"{kind} {key}"
+    if key not in services:
         raise ValueError("there is no such service above it")
-    return name
+    return key
 
 
-def _real(options: list[str]) -> Real:
+def _parse_real_server(options: list[str]) -> Real:
     address = ""
     port = 0
     method = "DR"
@@ -145,19 +145,19 @@ def _real(options: list[str]) -> Real:
     rest = iter(options)
     for option in rest:
         if option == "-r":
-            address, port = _endpoint(next(rest))
+            address, port = _parse_endpoint(next(rest))
         elif option in _METHODS:
             method = _METHODS[option]
         elif option == "-w":
-            weight = _number(next(rest))
+            weight = _parse_number(next(rest))
         elif option == "-x":
-            upper = _number(next(rest))
+            upper = _parse_number(next(rest))
         elif option == "-y":
-            lower = _number(next(rest))
+            lower = _parse_number(next(rest))
         elif option == "--tun-type":
-            tunnel += ["type", _name(next(rest))]
+            tunnel += ["type", _plain_word(next(rest))]
         elif option == "--tun-port":
-            tunnel += ["port", str(_number(next(rest)))]
+            tunnel += ["port", str(_parse_number(next(rest)))]
         elif option in _TUNNELS:
             tunnel.append(_TUNNELS[option])
         elif option != "-6":
@@ -169,7 +169,7 @@ def _real(options: list[str]) -> Real:
     return Real(address, port, " ".join(words), weight, upper, lower)
 
 
-def _endpoint(text: str) -> tuple[str, int]:
+def _parse_endpoint(text: str) -> tuple[str, int]:
     """Parse ADDRESS:PORT, with an IPv6 address in brackets. Without a port, the port is 0. Raises
     ValueError."""
     if "%" in text:  # Python takes any text as the zone of an IPv6 address
@@ -177,12 +177,12 @@ def _endpoint(text: str) -> tuple[str, int]:
     address, _, port = text.rpartition(":")
     if not address:
         return str(ip_address(text)), 0
-    if _number(port) > 65535:
+    if _parse_number(port) > 65535:
         raise ValueError(f"{port} is no port")
-    return str(ip_address(address.strip("[]"))), _number(port)
+    return str(ip_address(address.strip("[]"))), _parse_number(port)
 
 
-def _name(text: str) -> str:
+def _plain_word(text: str) -> str:
     """Return `text` if it is a plain word, and otherwise raise ValueError. It is copied into the
     configuration unquoted, where blanks or braces would change the meaning."""
     if not re.fullmatch(r"[\w-]+", text):
@@ -190,7 +190,7 @@ def _name(text: str) -> str:
     return text
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     """Parse a number of ipvsadm. Raises ValueError."""
     if not (text.isascii() and text.isdecimal() and int(text[:20]) <= 0xFFFFFFFF):
         raise ValueError(f"{text} is no number")
@@ -198,7 +198,7 @@ def _number(text: str) -> int:
 
 
 def _head(text: str) -> str:
-    address, port = _endpoint(text)
+    address, port = _parse_endpoint(text)
     return f"{address} {port}"
 
 
@@ -210,10 +210,10 @@ def _granularity(text: str) -> str:
 
 def text_of(services: Iterable[Found], check: str | None = None) -> str:
     """keepalived.conf with these services; `check` (such as TCP_CHECK) for every real server."""
-    return "\n".join(_block(service, check) for service in services)
+    return "\n".join(_service_block(service, check) for service in services)
 
 
-def _block(service: Found, check: str | None) -> str:
+def _service_block(service: Found, check: str | None) -> str:
     lines = [f"virtual_server {service.head} {{"]
     if service.family is not None:
         lines.append(f"    ip_family {service.family}")

@@ -36,17 +36,17 @@ def write(config: Config) -> str:
     """The whole configuration, side file included, as one text."""
     blocks = [
         _top_level_lines(config),
-        _block("global_defs", _lines(config.global_defs)),
-        _block_even_if_empty("SSL", _lines(config.ssl)) if config.ssl else [],
+        _format_block("global_defs", _setting_lines(config.global_defs)),
+        _block_even_if_empty("SSL", _setting_lines(config.ssl)) if config.ssl else [],
         *_unnamed_blocks(config),
         *_keyed_blocks(config),
         *_extensions(config),
-        *(_virtual_server(service, config) for service in config.virtual_servers),
+        *(_virtual_server_block(service, config) for service in config.virtual_servers),
     ]
     return "\n".join("\n".join(lines) + "\n" for lines in blocks if lines)
 
 
-def _block(head: str, lines: Iterable[str]) -> list[str]:
+def _format_block(head: str, lines: Iterable[str]) -> list[str]:
     """Format a block; return nothing for one without lines."""
     inner = [INDENT + line for line in lines]
     return [f"{head} {{", *inner, "}"] if inner else []
@@ -54,10 +54,10 @@ def _block(head: str, lines: Iterable[str]) -> list[str]:
 
 def _block_even_if_empty(head: str, lines: Iterable[str]) -> list[str]:
     """Format a block that has a meaning even without lines."""
-    return _block(head, lines) or [f"{head} {{", "}"]
+    return _format_block(head, lines) or [f"{head} {{", "}"]
 
 
-def _line(name: str, text: str) -> str:
+def _format_line(name: str, text: str) -> str:
     return f"{name} {text}" if text else name
 
 
@@ -65,7 +65,7 @@ def _top_level_lines(config: Config) -> list[str]:
     defs = config.global_defs
     defaults = GlobalDefs()
     return [
-        _line(keyword.name, keyword.kind.write(getattr(defs, keyword.into)))
+        _format_line(keyword.name, keyword.kind.write(getattr(defs, keyword.into)))
         for keyword in Config.EXTRA_KEYWORDS
         if hasattr(defaults, keyword.into) and getattr(defs, keyword.into) != getattr(defaults, keyword.into)
     ]
@@ -83,11 +83,11 @@ def _keyed_blocks(config: Config) -> Iterator[list[str]]:
     for keyword in keywords_of(Config):
         if isinstance(keyword.kind, Block) and keyword.kind.keyed:
             for name, value in getattr(config, keyword.into).items():
-                lines = list(_lines(value))
+                lines = list(_setting_lines(value))
                 if isinstance(value, TrackScript):
                     for check in value.checks:
-                        lines += _check(check, LOCALHOST, (value.check_defaults,))
-                yield _block(f"{keyword.name} {words_of(name)}", lines)
+                        lines += _check_block(check, LOCALHOST, (value.check_defaults,))
+                yield _format_block(f"{keyword.name} {words_of(name)}", lines)
     for group in config.groups.values():
         yield _list_block("virtual_server_group", group.name, group.members)
     for local in config.local_address_groups.values():
@@ -112,33 +112,37 @@ def _extensions(config: Config) -> Iterator[list[str]]:
         for block in blocks:
             title = getattr(block, "name", None)
             head = name if title is None else f"{name} {words_of(title)}"
-            yield _block_even_if_empty(head, _lines(block))
+            yield _block_even_if_empty(head, _setting_lines(block))
 
 
-def _lines(value: Any, skip: Mapping[str, Any] | None = None) -> Iterator[str]:
-    """Yield a line for each keyword of the block `value`, unless its value is implied.
+def _setting_lines(block: Any, implied_values: Mapping[str, Any] | None = None) -> Iterator[str]:
+    """Yield a line for each keyword of `block`, unless its value is implied.
 
-    A value is *implied* if the parser would give it to the block without the line. `skip` has the implied
-    values by field; for other fields, the keyword's default is implied. So a caller suppresses a line by
+    A value is *implied* if the parser would give it to the block without the line. `implied_values` has
+    them by field; for other fields, the keyword's default is implied. So a caller suppresses a line by
     passing the field's own value.
 
     Keywords without a field of their own are written from the block's `extra_values`."""
     extra_by_name: dict[str, Keyword] = {}
-    fields = {field.name for field in dataclasses.fields(value)}
+    fields = {field.name for field in dataclasses.fields(block)}
     extra_keywords = [
-        keyword for owner in type(value).__mro__ for keyword in vars(owner).get("EXTRA_KEYWORDS", ())
+        keyword for owner in type(block).__mro__ for keyword in vars(owner).get("EXTRA_KEYWORDS", ())
     ]
-    for keyword in keywords_of(type(value)):
+    for keyword in keywords_of(type(block)):
         if keyword.into not in fields or keyword in extra_keywords:
             extra_by_name[keyword.name] = keyword
             continue
-        setting = getattr(value, keyword.into)
-        implied = skip[keyword.into] if skip and keyword.into in skip else keyword.default
+        setting = getattr(block, keyword.into)
+        implied = (
+            implied_values[keyword.into]
+            if implied_values and keyword.into in implied_values
+            else keyword.default
+        )
         if setting != implied:
-            yield from _keyword_lines(keyword, setting, value)
-    if hasattr(value, "extra_values"):
-        for name, setting in value.extra_values():
-            yield from _keyword_lines(extra_by_name[name], setting, value)
+            yield from _keyword_lines(keyword, setting, block)
+    if hasattr(block, "extra_values"):
+        for name, setting in block.extra_values():
+            yield from _keyword_lines(extra_by_name[name], setting, block)
 
 
 def _keyword_lines(keyword: Keyword, setting: Any, owner: Any) -> Iterator[str]:
@@ -147,44 +151,44 @@ def _keyword_lines(keyword: Keyword, setting: Any, owner: Any) -> Iterator[str]:
         items = setting if keyword.repeated else [setting]
         for item in items:
             head = keyword.name if kind.head is None else f"{keyword.name} {words_of(item.name)}"
-            yield from _block_even_if_empty(head, _lines(item))
+            yield from _block_even_if_empty(head, _setting_lines(item))
     elif isinstance(kind, Lines):
-        yield from _block(keyword.name, [kind.entry.write(item) for item in setting])
+        yield from _format_block(keyword.name, [kind.entry.write(item) for item in setting])
     elif keyword.repeated:
         for item in setting:
-            yield _line(keyword.name, kind.write(item))
+            yield _format_line(keyword.name, kind.write(item))
     elif isinstance(kind, MethodKind):
         method = setting if isinstance(setting, Method) else Method(setting, owner.tunnel)
-        yield _line(keyword.name, kind.write(method))
+        yield _format_line(keyword.name, kind.write(method))
     elif not isinstance(kind, Flag) or setting:
-        yield _line(keyword.name, kind.write(setting))
+        yield _format_line(keyword.name, kind.write(setting))
 
 
-def _virtual_server(service: VirtualServer, config: Config) -> list[str]:
+def _virtual_server_block(service: VirtualServer, config: Config) -> list[str]:
     head = ServiceHead().write(Service(service.endpoint, service.fwmark, service.group))
     by_mark = service.fwmark is not None or (
         service.group is not None and config.groups[service.group].only_fwmarks
     )
-    # The implied values; see `_lines`. The real servers are suppressed here, and written below.
-    skip = {
+    # The implied values; see `_setting_lines`. The real servers are suppressed here, and written below.
+    implied_values = {
         "family": service.family if service.endpoint is not None else ALWAYS_WRITE,
         "protocol": service.protocol if by_mark else ALWAYS_WRITE,
         "scheduler": ALWAYS_WRITE,
         "forwarding": ALWAYS_WRITE,
-        "smtp_alert": _alert(config.global_defs, False),
+        "smtp_alert": _default_smtp_alert(config.global_defs, False),
         # `quorum 0` is not a valid line. That value results from weights that are all 0, and will do so
         # again.
         "quorum": 1 if service.quorum else 0,
         "real_servers": service.real_servers,
         **{name: getattr(config.global_defs, name) for name in CLIENT_KEYWORDS},
     }
-    lines = list(_lines(service, skip))
+    lines = list(_setting_lines(service, implied_values))
     for server in service.real_servers:
-        lines += _real_server(server, service, config.global_defs)
-    return _block(f"virtual_server {head}", lines)
+        lines += _real_server_block(server, service, config.global_defs)
+    return _format_block(f"virtual_server {head}", lines)
 
 
-def _alert(defs: GlobalDefs, otherwise: bool) -> bool:
+def _default_smtp_alert(defs: GlobalDefs, otherwise: bool) -> bool:
     """Return the default that global_defs gives `smtp_alert` of virtual and real servers, or else
     `otherwise`."""
     for alert in (defs.smtp_alert_checker, defs.smtp_alert):
@@ -193,20 +197,20 @@ def _alert(defs: GlobalDefs, otherwise: bool) -> bool:
     return otherwise
 
 
-def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -> list[str]:
+def _real_server_block(server: RealServer, service: VirtualServer, defs: GlobalDefs) -> list[str]:
     same_method = (server.forwarding, server.tunnel) == (service.forwarding, service.tunnel)
-    skip = {name: getattr(service, name) for name in INHERITED if hasattr(service, name)}
-    skip["forwarding"] = server.forwarding if same_method else ALWAYS_WRITE
-    skip["smtp_alert"] = _alert(defs, True)
-    lines = list(_lines(server, skip))
+    implied_values = {name: getattr(service, name) for name in INHERITED if hasattr(service, name)}
+    implied_values["forwarding"] = server.forwarding if same_method else ALWAYS_WRITE
+    implied_values["smtp_alert"] = _default_smtp_alert(defs, True)
+    lines = list(_setting_lines(server, implied_values))
     outer = (
         _inherited_by_checks(server),
         _inherited_by_checks(service),
         {"log_all_failures": defs.checker_log_all_failures},
     )
-    base = _default_target(server, service)
+    default_target = _default_target(server, service)
     for check in server.checks:
-        lines += _check(check, base, outer)
+        lines += _check_block(check, default_target, outer)
     if isinstance(server, DnsPool):
         return _block_even_if_empty(f"dns_pool {server.label}", lines)
     head = f"{server.block_name} {server.endpoint.address}"
@@ -231,8 +235,10 @@ def _inherited_by_checks(block: RealServer | VirtualServer) -> dict[str, Any]:
     return {name: value for name, value in settings.items() if value is not None}
 
 
-def _check(check: CheckConfig, base: Endpoint, outer: tuple[Mapping[str, Any], ...]) -> list[str]:
-    """Format a check. `base` is its default target, and `outer` are the settings that it can inherit."""
+def _check_block(
+    check: CheckConfig, default_target: Endpoint, outer: tuple[Mapping[str, Any], ...]
+) -> list[str]:
+    """Format a check. `outer` are the settings that it can inherit."""
     # `inherit` runs twice. The default of `warmup` is the check's own `delay_loop`, so the first run starts
     # from that value. The second run starts empty, to find the `delay_loop` that the check would inherit.
     implied: dict[str, Any] = {"delay_loop": check.delay_loop}
@@ -242,13 +248,13 @@ def _check(check: CheckConfig, base: Endpoint, outer: tuple[Mapping[str, Any], .
     implied["delay_loop"] = inherited["delay_loop"]
     # Suppress the keywords that this kind of check does not accept.
     implied.update({name: getattr(check, name) for name in check.WITHOUT if hasattr(check, name)})
-    lines = [*_target_lines(check, base), *_lines(check, implied)]
+    lines = [*_target_lines(check, default_target), *_setting_lines(check, implied)]
     return _block_even_if_empty(check.KIND, lines)
 
 
-def _target_lines(check: CheckConfig, base: Endpoint) -> Iterator[str]:
+def _target_lines(check: CheckConfig, default_target: Endpoint) -> Iterator[str]:
     if isinstance(check, NetworkCheckConfig):
-        if check.target.address != base.address:
+        if check.target.address != default_target.address:
             yield f"connect_ip {check.target.address}"
-        if check.target.port != base.port:
+        if check.target.port != default_target.port:
             yield f"connect_port {check.target.port}"

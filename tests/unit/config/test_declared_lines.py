@@ -60,7 +60,9 @@ def readers():
                 continue
             seen.add((name, id(kind)))
             yield above, name, kind.head if isinstance(kind, Block | Lines) else kind
-            if isinstance(kind, Lines) and not kind.checked:  # an access list refuses a second word itself
+            if (
+                isinstance(kind, Lines) and not kind.check_complete
+            ):  # an access list refuses a second word itself
                 yield f"{above}{valid_lines(name, kind.head)[0]} {{\n", "", kind.entry
 
 

@@ -29,7 +29,7 @@ def dedent(text: str) -> str:
 @pytest.fixture(autouse=True)
 def few_lines():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(expander, "MAX_LINES_MADE", 2000)
+        patch.setattr(expander, "MAX_EXPANDED_LINES", 2000)
         yield
 
 

@@ -37,7 +37,7 @@ OPTIONS = ReadOptions(config_id="id", environment={"X": "$A"}, directory="/d")
 def few_lines():
     """A sequence of millions of lines is allowed, and slow."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(expander, "MAX_LINES_MADE", 2000)
+        patch.setattr(expander, "MAX_EXPANDED_LINES", 2000)
         yield
 
 

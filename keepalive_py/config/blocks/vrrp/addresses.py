@@ -100,7 +100,7 @@ class AddressLine(Kind):
         """Read one option into `values`. Raise BadValue if it makes the line invalid."""
         word = options.word
         if word == "dev":
-            values["interface"] = options.interface(ends=False)
+            values["interface"] = options.interface(missing_is_fatal=False)
         elif word in ("brd", "broadcast"):
             values["broadcast"] = _read_broadcast(options, address, length)
         elif word == "scope":
@@ -119,7 +119,7 @@ class AddressLine(Kind):
         elif word == "use_vmac" and not self.is_static:
             values["use_vmac"] = True
         elif word == "track_group" and self.is_static:
-            values["track_group"] = options.value("the name of a track_group", ends=False)
+            values["track_group"] = options.value("the name of a track_group", missing_is_fatal=False)
         else:
             # Words after `//` or the like were meant as a comment, so ignoring them loses no setting.
             loses = not any(map(is_foreign_comment, options.line.texts[: options.index + 1]))
@@ -154,7 +154,7 @@ class AddressLine(Kind):
 def _read_broadcast(options: OptionReader, address: Address, length: int) -> Address | None:
     """Read the value of `brd`. As in ip-address(8), `+` sets all host bits of the address, and `-` clears
     them."""
-    text = options.value("an IPv4 address, + or -", ends=False)
+    text = options.value("an IPv4 address, + or -", missing_is_fatal=False)
     if address.version == 6:
         raise options.invalid("no broadcast address, because IPv6 has none")
     if text not in ("+", "-"):
@@ -173,7 +173,7 @@ def _read_broadcast(options: OptionReader, address: Address, length: int) -> Add
 
 
 def _read_scope(options: OptionReader, address: Address, values: dict[str, Any]) -> None:
-    text = options.value("a scope", ends=False)
+    text = options.value("a scope", missing_is_fatal=False)
     scope = SCOPES.get(text, to_number(text))
     if address.version == 6:
         options.report("an IPv6 address has no option `scope`", loses=False)
@@ -184,7 +184,7 @@ def _read_scope(options: OptionReader, address: Address, values: dict[str, Any])
 
 
 def _read_label(options: OptionReader, address: Address, values: dict[str, Any]) -> None:
-    text = options.value("a label", ends=False)
+    text = options.value("a label", missing_is_fatal=False)
     if address.version == 6:
         options.report("an IPv6 address has no label", loses=False)
     elif len(text) > LABEL_LIMIT:
@@ -194,7 +194,7 @@ def _read_label(options: OptionReader, address: Address, values: dict[str, Any])
 
 
 def _read_peer(options: OptionReader, address: Address, values: dict[str, Any]) -> None:
-    text = options.value("the address of the peer", ends=False)
+    text = options.value("the address of the peer", missing_is_fatal=False)
     try:
         peer = parse_address(text)
     except ValueError:
@@ -208,7 +208,7 @@ def _read_peer(options: OptionReader, address: Address, values: dict[str, Any]) 
 
 
 def _read_lifetime(options: OptionReader, values: dict[str, Any]) -> None:
-    text = options.value("seconds or forever", ends=False)
+    text = options.value("seconds or forever", missing_is_fatal=False)
     if text == "forever":
         values["preferred_lifetime"] = None
     elif text.isascii() and text.isdigit() and int(text) < UINT32:

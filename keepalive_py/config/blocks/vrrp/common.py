@@ -117,16 +117,16 @@ def finish_trackers(draft: Draft) -> None:
     for field in TRACK_FIELDS:
         kind, definitions = DEFINITIONS.get(field, ("", ""))
         defined = draft.parent.values.get(definitions, ())
-        kept: dict[str, TrackedName] = {}
+        accepted: dict[str, TrackedName] = {}
         for entry in draft.values.get(field, ()):
-            if entry.name in kept:
+            if entry.name in accepted:
                 text = f"`{entry.name}` is tracked twice: remove the second line, which is ignored"
             elif kind and entry.name not in defined:
-                close = nearest(entry.name, list(defined))
-                hint = f"did you mean `{close}`?" if close else "define it above this block"
+                suggestion = nearest(entry.name, list(defined))
+                hint = f"did you mean `{suggestion}`?" if suggestion else "define it above this block"
                 text = f"there is no {kind} `{entry.name}`, so it is not tracked; {hint}"
             else:
-                kept[entry.name] = entry
+                accepted[entry.name] = entry
                 continue
             draft.report(
                 "vrrp-consistency",
@@ -134,10 +134,10 @@ def finish_trackers(draft: Draft) -> None:
                 field=field,
                 severity=Severity.WARNING,
                 # A repeated line loses no setting, because the object is tracked anyway.
-                loses=entry.name not in kept,
+                loses=entry.name not in accepted,
             )
         if field in draft.values:
-            draft.values[field] = list(kept.values())
+            draft.values[field] = list(accepted.values())
 
 
 def join_blocks(draft: Draft, *names: str) -> None:

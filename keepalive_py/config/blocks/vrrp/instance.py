@@ -138,7 +138,7 @@ class StateWord(Kind):
         )
 
 
-def _note_unicast(address: Address, draft: Draft) -> Address:
+def _record_unicast_source(address: Address, draft: Draft) -> Address:
     """Record in `written` that `unicast_src_ip` was used.
 
     `mcast_src_ip` sets the same field, `source`, so the field alone does not show that unicast was intended.
@@ -147,7 +147,7 @@ def _note_unicast(address: Address, draft: Draft) -> Address:
     return address
 
 
-def _cancel(field: str) -> Check:
+def _undo_flag(field: str) -> Check:
     """Return a `check` callback that removes the opposite flag `field`: `preempt` undoes an earlier
     `nopreempt`."""
 
@@ -158,7 +158,7 @@ def _cancel(field: str) -> Check:
     return check
 
 
-def _keep_master(state: str, draft: Draft) -> str:
+def _refuse_second_state(state: str, draft: Draft) -> str:
     """Refuse `state BACKUP` after `state MASTER`. After an invalid `state` line, which is read as BACKUP and
     has been reported already, this rule does not apply."""
     if state == "BACKUP" and draft.values.get("state") == "MASTER" and "state" not in draft.invalid:
@@ -166,7 +166,7 @@ def _keep_master(state: str, draft: Draft) -> str:
     return state
 
 
-def _keep_version(version: int, draft: Draft) -> int:
+def _refuse_conflicting_version(version: int, draft: Draft) -> int:
     """Refuse a version that differs from an earlier `version` line, and version 2 after an IPv6 address."""
     values = draft.values
     # The blocks are not joined yet, so each of these fields is a list of lists.
@@ -253,11 +253,11 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
-            "preempt", Flag(), default_text="on", check=_cancel("nopreempt"),
+            "preempt", Flag(), default_text="on", check=_undo_flag("nopreempt"),
             doc="Take over from a master with a lower priority.",
         ),
         extra_keyword(
-            "accept", Flag(), default_text="on, except in strict mode", check=_cancel("no_accept"),
+            "accept", Flag(), default_text="on, except in strict mode", check=_undo_flag("no_accept"),
             doc="Accept packets to the virtual addresses.",
         ),
         extra_keyword("no_accept", Flag(), doc="Drop packets to the virtual addresses."),
@@ -295,7 +295,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         StateWord(),
         default=None,
         default_text="BACKUP",
-        check=_keep_master,
+        check=_refuse_second_state,
         doc="State at the start. MASTER without a priority means priority 255.",
     )
     interface: str = keyword("interface", Interface(), default="", doc="Interface of the adverts.")
@@ -321,7 +321,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         Integer(2, 3, lenient=True),
         default=None,
         default_text="that of vrrp_version; for IPv6 3",
-        check=_keep_version,
+        check=_refuse_conflicting_version,
         doc="Version of VRRP.",
     )
     native_ipv6: bool = keyword("native_ipv6", Flag(), default=False, doc="Use IPv6 and version 3.")
@@ -356,7 +356,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         doc="Addresses of the other nodes, if there is no multicast.",
     )  # fmt: skip
     source: Address | None = keyword(
-        "unicast_src_ip", IpAddress(), default=None, check=_note_unicast,
+        "unicast_src_ip", IpAddress(), default=None, check=_record_unicast_source,
         doc="Source address of adverts; by default that of the interface.",
     )  # fmt: skip
     track_source: bool = keyword(
@@ -589,13 +589,13 @@ def _set_family(draft: Draft) -> None:
 def _drop_duplicates(draft: Draft) -> None:
     """Keep the first line of each virtual address and of each peer."""
     for name in ("virtual_addresses", "unicast_peers"):
-        kept: dict[Address, Any] = {}
+        first_lines: dict[Address, Any] = {}
         for entry in draft.values.get(name, ()):
-            if kept.setdefault(entry.address, entry) is not entry:
+            if first_lines.setdefault(entry.address, entry) is not entry:
                 text = f"{entry.address} is there twice: remove the second line, which is ignored"
                 draft.report("duplicate-address", text, field=name, severity=Severity.WARNING, at=entry.where)
-        if kept:
-            draft.values[name] = list(kept.values())
+        if first_lines:
+            draft.values[name] = list(first_lines.values())
 
 
 def _check_peers(draft: Draft) -> None:

@@ -50,31 +50,31 @@ class OptionReader:
     def peek(self) -> str | None:
         return self.line.text(self.index + 1)
 
-    def value(self, expected: str, *, ends: bool = True) -> str:
+    def value(self, expected: str, *, missing_is_fatal: bool = True) -> str:
         """Advance to the value of the current option, and return it. `expected` describes it for a message.
 
-        With `ends`, a missing value makes keepalived exit. Otherwise only the line is ignored."""
+        With `missing_is_fatal`, a missing value makes keepalived exit. Otherwise only the line is ignored."""
         name = self.word
         if not self.advance():
             self.index -= 1
-            if ends:
+            if missing_is_fatal:
                 raise MissingValue(name, expected, always_fatal=True)
             raise BadValue(f"`{name}` has no value", expected=expected, word=self.index)
         return self.word
 
-    def number(self, low: int, high: int, *, ends: bool = True) -> int:
+    def number(self, low: int, high: int, *, missing_is_fatal: bool = True) -> int:
         """Return a number, decimal, octal or hexadecimal. Raise BadValue."""
-        text = self.value(f"a number {low}..{high}", ends=ends)
+        text = self.value(f"a number {low}..{high}", missing_is_fatal=missing_is_fatal)
         number = to_number(text)
         if number is None or not low <= number <= high:
             raise self.invalid(f"a number {low}..{high}")
         return number
 
-    def address(self, *, ends: bool = True) -> Address:
-        return literal_address(self.value("an IP address", ends=ends), self.index)
+    def address(self, *, missing_is_fatal: bool = True) -> Address:
+        return literal_address(self.value("an IP address", missing_is_fatal=missing_is_fatal), self.index)
 
-    def interface(self, *, ends: bool = True) -> str:
-        name = self.value("an interface", ends=ends)
+    def interface(self, *, missing_is_fatal: bool = True) -> str:
+        name = self.value("an interface", missing_is_fatal=missing_is_fatal)
         if len(name) > INTERFACE_NAME_LIMIT:
             raise self.invalid(f"an interface name of up to {INTERFACE_NAME_LIMIT} characters")
         return name

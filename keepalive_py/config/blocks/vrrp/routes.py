@@ -20,16 +20,16 @@ from keepalive_py.net import Address, Family
 
 __all__ = ["NextHop", "RouteLine", "VirtualRoute"]
 
-TYPES: Final = (
+ROUTE_TYPES: Final = (
     "unicast", "local", "broadcast", "anycast", "multicast", "blackhole", "unreachable", "prohibit", "throw",
 )  # fmt: skip
-DEFAULTS: Final = ("default", "any", "all")
+DEFAULT_ROUTE_WORDS: Final = ("default", "any", "all")
 FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
-NUMBERS: Final = ("mtu", "advmss", "reordering", "window", "cwnd", "ssthresh", "initcwnd", "initrwnd")
+UINT32_METRICS: Final = ("mtu", "advmss", "reordering", "window", "cwnd", "ssthresh", "initcwnd", "initrwnd")
 # Metrics that are times, each with the factor from milliseconds to the kernel's unit. The kernel stores rtt
 # in eighths of a millisecond, and rttvar in quarters.
-TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
-BOUNDED: Final = {"hoplimit": 255, "quickack": 1}
+TIME_METRICS: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
+METRIC_MAXIMUMS: Final = {"hoplimit": 255, "quickack": 1}
 WITHOUT_EFFECT: Final = ("ttl-propagate", "fastopen_no_cookie")  # pyroute2 does not know them
 PREFERENCES: Final = {"low": 3, "medium": 0, "high": 1}  # RFC 4191 section 2.1
 PRIORITY_WORDS: Final = ("metric", "priority", "preference")
@@ -126,18 +126,18 @@ class _RouteReader:
         )
         return options.finish(route)
 
-    def _of_family(self, address: Address | Interface) -> Any:
+    def _require_same_family(self, address: Address | Interface) -> Any:
         """Return the address if the family fits. The first address decides it."""
         family = Family.INET if address.version == 4 else Family.INET6
         if self.values.setdefault("family", family) is not family:
             raise BadValue("the route has IPv4 and IPv6 addresses", word=self.options.index)
         return address
 
-    def _address(self) -> Address:
+    def _read_address(self) -> Address:
         """Read the value `[inet|inet6] ADDRESS`."""
         if self.options.peek() in FAMILIES:
             self.options.advance()
-        address: Address = self._of_family(self.options.address())
+        address: Address = self._require_same_family(self.options.address())
         return address
 
     def _read_route_option(self) -> bool:
@@ -147,12 +147,12 @@ class _RouteReader:
         if word in ("via", "gw"):
             if word == "gw":
                 options.report("`gw` is deprecated", "write `via`", loses=False)
-            attributes["gateway"] = self._address()
+            attributes["gateway"] = self._read_address()
         elif word == "src":
-            attributes["prefsrc"] = self._address()
+            attributes["prefsrc"] = self._read_address()
         elif word == "from":
             options.value("a prefix")
-            attributes["src"] = self._of_family(options.prefix())
+            attributes["src"] = self._require_same_family(options.prefix())
         elif word in ("dev", "oif"):
             self.values["interface"] = options.interface()
         elif word == "table":
@@ -206,12 +206,12 @@ class _RouteReader:
             # first hop.
             if "gateway" in self.attributes:
                 self.hops.append(NextHop(gateway=self.attributes.pop("gateway")))
-            hop["gateway"] = self._address()
+            hop["gateway"] = self._read_address()
         while options.peek() in ("via", "dev", "oif", "weight", "onlink", "realms"):
             options.advance()
             word = options.word
             if word == "via":
-                hop["gateway"] = self._address()
+                hop["gateway"] = self._read_address()
             elif word == "weight":
                 hop["weight"] = options.number(1, 256)
             elif word == "onlink":
@@ -228,12 +228,12 @@ class _RouteReader:
         if word in LOCKABLE and options.peek() == "lock":
             options.advance()
             self.metrics["lock"] = int(self.metrics.get("lock", 0)) | 1 << LOCKABLE[word]
-        if word in NUMBERS:
+        if word in UINT32_METRICS:
             self.metrics[word] = options.number(0, UINT32)
-        elif word in BOUNDED:
-            self.metrics[word] = options.number(0, BOUNDED[word])
-        elif word in TIMES:
-            self.metrics[word] = _read_time(options) * TIMES[word]
+        elif word in METRIC_MAXIMUMS:
+            self.metrics[word] = options.number(0, METRIC_MAXIMUMS[word])
+        elif word in TIME_METRICS:
+            self.metrics[word] = _read_time(options) * TIME_METRICS[word]
         elif word == "features":
             if options.value("ecn") != "ecn":
                 raise options.invalid("ecn")
@@ -252,7 +252,7 @@ class _RouteReader:
             self.values["is_tracked"] = False
         elif word == "track_group" and self.is_static:
             self.values["track_group"] = self.options.value("the name of a track_group")
-        elif word in TYPES:
+        elif word in ROUTE_TYPES:
             self.attributes["type"] = word
         elif word in FAMILIES:
             self.values["family"] = FAMILIES[word]
@@ -268,8 +268,8 @@ class _RouteReader:
             options.value("a prefix or `default`")
         if options.word == "default6":
             self.values["family"] = Family.INET6
-        elif options.word not in DEFAULTS:
-            self.values["destination"] = self._of_family(options.prefix())
+        elif options.word not in DEFAULT_ROUTE_WORDS:
+            self.values["destination"] = self._require_same_family(options.prefix())
         self.has_destination = True
 
 

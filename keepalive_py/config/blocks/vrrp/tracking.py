@@ -23,7 +23,7 @@ from keepalive_py.config.schema.value_types import (
     Lines,
     Report,
     Seconds,
-    only_word,
+    first_argument,
     words_of,
 )
 from keepalive_py.dataclasses import dataclass, field
@@ -97,7 +97,7 @@ class CommandLine(Kind):
     name: str = "text [argument ...]"
 
     def parse(self, line: LogicalLine) -> tuple[str, ...]:
-        return only_word(line, "a program"), *(word.text for word in line.words[2:])
+        return first_argument(line, "a program"), *(word.text for word in line.words[2:])
 
     def write(self, value: tuple[str, ...]) -> str:
         return words_of(*value)
