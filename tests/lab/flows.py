@@ -23,6 +23,16 @@ RETRY_INTERVAL = 1.0  # seconds until a datagram is repeated
 _ports = itertools.count(10_000)
 
 
+async def in_time(reply):
+    """Await a reply for REPLY_TIMEOUT.
+
+    `asyncio.wait_for` of Python 3.11 loses a cancellation that comes together with the reply, so a stopped
+    flow would go on.
+    """
+    async with asyncio.timeout(REPLY_TIMEOUT):
+        return await reply
+
+
 class Greeter:
     """A server on every address of its host, over TCP and UDP."""
 
@@ -134,13 +144,13 @@ class Flow:
             self.lost = str(error) or type(error).__name__
 
     async def _stream(self) -> None:
-        reader, writer = await asyncio.wait_for(asyncio.open_connection(*self._end), REPLY_TIMEOUT)
+        reader, writer = await in_time(asyncio.open_connection(*self._end))
         try:
-            greeting = await asyncio.wait_for(reader.readline(), REPLY_TIMEOUT)
+            greeting = await in_time(reader.readline())
             self.server, self.local = greeting.decode().split()
             for word in self._words():
                 writer.write(word.encode() + b"\n")
-                answer = await asyncio.wait_for(reader.readline(), REPLY_TIMEOUT)
+                answer = await in_time(reader.readline())
                 if answer.decode().strip() != word:
                     raise EOFError(f"{answer!r} for {word}")
                 self.answers += 1
@@ -158,7 +168,7 @@ class Flow:
         )
         try:
             for word in self._words():
-                server, local = await asyncio.wait_for(protocol.ask(transport, word), REPLY_TIMEOUT)
+                server, local = await in_time(protocol.ask(transport, word))
                 if self.answers and (server, local) != (self.server, self.local):
                     raise EOFError(f"moved to {server} by {local}")
                 self.server, self.local = server, local
