@@ -1,8 +1,8 @@
 """The daemon's component for `observe_clients` and `redispatch`.
 
 It runs three loops, each in a `Condition`, which repeats a function and reports the problems that it returns.
-`_rules` keeps the rules in the kernel, `_polls` polls for the detector (`watch`), and `_readings` reads all
-counters (`totals`).
+`_rules_loop` keeps the rules in the kernel, `_poll_loop` polls for the detector (`watch`), and `_totals_loop`
+reads all counters (`totals`).
 
 With `redispatch` the rules hold back (drop) a server's refusals of connections, so that its clients try again
 and get another server. A server is *alone* if there is no other server for its clients, and *stuck* if its
@@ -75,18 +75,18 @@ class Observer(Component):
         self._has_rules = True
         self._source = create_source()
         self._pools = pools
-        self._denied = denied
+        self._count_denied = denied
         self._is_dropping = is_dropping
-        self._rules = Condition()
-        self._polls = Condition()
-        self._readings = Condition()
-        self._watch = Watch(self._source, pools, self._rules.wake)
+        self._rules_loop = Condition()
+        self._poll_loop = Condition()
+        self._totals_loop = Condition()
+        self._watch = Watch(self._source, pools, self._rules_loop.wake)
         self._config = Config()
         # The configuration of each observed service at the time when the current `Members` were built.
-        self._blocks: dict[ServiceState, VirtualServer] = {}
+        self._indexed_configs: dict[ServiceState, VirtualServer] = {}
         self.totals = Totals(self._config, Members())
         self._released: set[tuple[Way, bytes]] = set()
-        # The servers from which `_released` was computed. None forces `_keep_rules` to compute it again.
+        # The servers from which `_released` was computed. None forces `_update_rules` to compute it again.
         self._alone: set[ServerState] | None = None
         self._unobservable: list[Problem] = []
         self._read_pace = Pace(ROUTINE, share=READ_SHARE, interval=READ_INTERVAL)
@@ -101,8 +101,8 @@ class Observer(Component):
             await self.release(keep_table=False)
             self._source = self._create_source()
             self._has_rules = has_rules
-            self._watch = Watch(self._source, self._pools, self._rules.wake)
-        await self._readings.pause()
+            self._watch = Watch(self._source, self._pools, self._rules_loop.wake)
+        await self._totals_loop.pause()
         unchanged = self._find_unchanged(config, services)
         members = await self._build_members(config, services, unchanged)
         # If no observed service has changed, running probes go on. Otherwise `Watch.configure` ends them.
@@ -116,7 +116,7 @@ class Observer(Component):
             self._watch.configure(members, sees_all_answers=sees_all_answers, unchanged=unchanged)
             self.totals = self.totals.after_reload(config, members)
         self._config = config
-        self._blocks = {service: service.vs for service in services}
+        self._indexed_configs = {service: service.vs for service in services}
         self._alone = None
         self._unobservable = _find_unobservable(config)
         await self._start_loops()
@@ -126,17 +126,19 @@ class Observer(Component):
     ) -> Members:
         """Index the observed servers: incrementally if only pools have changed, else from scratch."""
         if services == self._watch.members.services and PoolChange.between(self._config, config):
-            former = {service: vs for service, vs in self._blocks.items() if service not in unchanged}
+            former = {
+                service: vs for service, vs in self._indexed_configs.items() if service not in unchanged
+            }
             return await asyncio.to_thread(self._watch.members.after_change, former)
         return await asyncio.to_thread(Members, services)
 
     async def _start_loops(self) -> None:
-        await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
-        await self._polls.pause()
-        self._polls.start(self._watch.poll, UNOBSERVED, every=0)
+        await self._rules_loop.keep(self._update_rules, UNOBSERVED, every=STUCK_INTERVAL)
+        await self._poll_loop.pause()
+        self._poll_loop.start(self._watch.poll, UNOBSERVED, every=0)
         # Read at once, unless the pause is longer than usual because reading is expensive on this node.
         is_due = self._read_pause() == READ_INTERVAL
-        self._readings.start(self._read, UNOBSERVED, every=self._read_pause, is_due=is_due)
+        self._totals_loop.start(self._read_totals, UNOBSERVED, every=self._read_pause, is_due=is_due)
 
     def _read_pause(self) -> float:
         return max(READ_INTERVAL, int(self._read_pace.remaining))
@@ -144,7 +146,7 @@ class Observer(Component):
     def _find_unchanged(self, config: Config, services: Sequence[ServiceState]) -> set[ServiceState]:
         if not have_same_settings(self._config, config):
             return set()
-        return {service for service in services if self._blocks.get(service) == service.vs}
+        return {service for service in services if self._indexed_configs.get(service) == service.vs}
 
     async def follow_pools(self, change: PoolChange) -> None:
         """Update the observed servers after a change of dynamic pools.
@@ -155,28 +157,30 @@ class Observer(Component):
         if not self._watch.members.services:
             return
         services = self._pools.services()
-        changed = [services[index] for index in change.indexes if services[index] in self._blocks]
-        members = self._watch.members.after_change({service: self._blocks[service] for service in changed})
+        changed = [services[index] for index in change.indexes if services[index] in self._indexed_configs]
+        members = self._watch.members.after_change(
+            {service: self._indexed_configs[service] for service in changed}
+        )
         self._watch.change_members(members)
         self.totals.change_members(members, changed)
         self._config = change.config
-        self._blocks.update((service, service.vs) for service in changed)
+        self._indexed_configs.update((service, service.vs) for service in changed)
         self._alone = None
         if change.alters(_find_unobservable):
             self._unobservable = _find_unobservable(change.config)
-        self._rules.wake()
+        self._rules_loop.wake()
 
     async def release(self, *, keep_table: bool) -> None:
         if self._watch.members.services:
-            for condition in (self._rules, self._polls, self._readings):
+            for condition in (self._rules_loop, self._poll_loop, self._totals_loop):
                 await condition.end()
             await self._watch.close()
             await self._source.close()
-            self._blocks = {}
+            self._indexed_configs = {}
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self._watch.members.services and self._find_alone() != self._alone:
-            self._rules.wake()
+            self._rules_loop.wake()
 
     def problems(self) -> list[Problem]:
         return merged(self._ejections())
@@ -204,27 +208,27 @@ class Observer(Component):
                 alone.update(server for server in service.servers if server.is_usable)
         return alone
 
-    async def _keep_rules(self) -> list[Problem]:
+    async def _update_rules(self) -> list[Problem]:
         members = self._watch.members
         alone = self._find_alone()
         stuck = self._watch.find_stuck()
         alone.update(server for _, server, _ in stuck)
         if alone != self._alone:
             self._alone = alone
-            self._released = _released(members, alone)
+            self._released = _find_released(members, alone)
         await self._source.keep(self._config, members, self._released)
         return self._unobservable + [
             replace(STUCK, where=_location(service, server), evidence=reason.value)
             for service, server, reason in stuck
         ]
 
-    async def _read(self) -> list[Problem]:
+    async def _read_totals(self) -> list[Problem]:
         totals = self.totals
         # Reading all counters is expensive and only feeds displays, so it is skipped while the daemon is
         # busy.
         if registry.current().busy_period.is_on:
             return list(self._lost_syns(totals))
-        denied = await self._denied()
+        denied = await self._count_denied()
 
         def read(source: Source) -> tuple[Reading, float]:
             began = time.thread_time()
@@ -263,17 +267,17 @@ def _location(service: ServiceState, server: ServerState) -> str:
     return server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
 
 
-def _released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes]]:
+def _find_released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes]]:
     """Return the servers whose refusals are to reach the clients at once, as the rules name them.
 
     The rules have one name for a server, even if several services use it. So a server is released only if, in
     each of its services, it is in `alone` or the service has no `redispatch`.
     """
-    plain = [service for service in members.services if not service.vs.redispatch]
-    if len(plain) == len(members.services):
+    without_redispatch = [service for service in members.services if not service.vs.redispatch]
+    if len(without_redispatch) == len(members.services):
         # Without any `redispatch` the rules hold nothing back.
         return set()
-    passing = alone.union(*(service.servers for service in plain))
+    passing = alone.union(*(service.servers for service in without_redispatch))
     released = set()
     for server in passing:
         if not server.service:

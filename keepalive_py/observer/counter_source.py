@@ -46,26 +46,25 @@ class Activity:
     """What the counters of IPVS have shown of one target, which is an address and port of a real server."""
 
     # The new connections since the target last passed a probe, and the time of the latest one.
-    doubtful: int = 0
-    doubted_at: float = -math.inf
+    unverified_connections: int = 0
+    last_connection_at: float = -math.inf
     # A substitute for the count of completed handshakes. See `CounterSource.connect`.
-    served: int = 0
-    # The target has passed a probe at least once.
-    admits_probes: bool = False
+    simulated_handshakes: int = 0
+    has_passed_probe: bool = False
     # By the slow counters, the latest clients got only resets or no answer.
-    is_mute: bool = False
+    fails_clients: bool = False
 
     def update(self, target: Target, before: Counters, after: Counters, now: float) -> None:
-        old = before.active_connections + before.inactive_connections
-        new = after.active_connections + after.inactive_connections
+        open_before = before.active_connections + before.inactive_connections
+        open_after = after.active_connections + after.inactive_connections
         has_new = after.connections > before.connections
-        if new > old or has_new:
-            self.doubtful = self.doubtful + max(0, new - old)
-            self.doubted_at = now
+        if open_after > open_before or has_new:
+            self.unverified_connections = self.unverified_connections + max(0, open_after - open_before)
+            self.last_connection_at = now
         if has_new and target.way.sees_answers:
             packets = after.packets_out - before.packets_out
-            size = after.bytes_out - before.bytes_out
-            self.is_mute = size <= packets * RESET_BYTES[target.server.version]
+            bytes_out = after.bytes_out - before.bytes_out
+            self.fails_clients = bytes_out <= packets * RESET_BYTES[target.server.version]
 
 
 class CounterSource(Sockets):
@@ -120,7 +119,9 @@ class CounterSource(Sockets):
         self._pace.after(min(cost, self._last_cost))
         self._last_cost = cost
         recent = (
-            target for target, activity in self._activity.items() if now - activity.doubted_at < SUSPECT_TIME
+            target
+            for target, activity in self._activity.items()
+            if now - activity.last_connection_at < SUSPECT_TIME
         )
         return dict.fromkeys(recent, PROBE_INTERVAL)
 
@@ -138,7 +139,7 @@ class CounterSource(Sockets):
 
     def counts(self, target: Target) -> Counts:
         activity = self._activity.get(target) or Activity()
-        return Counts(activity.doubtful, activity.served)
+        return Counts(activity.unverified_connections, activity.simulated_handshakes)
 
     def read_all(self) -> Reading:
         """Return an empty reading, because IPVS does not count handshakes."""
@@ -149,16 +150,16 @@ class CounterSource(Sockets):
 
         A server that has never passed a probe may be healthy, and only deny connections from this node.
         Normally a completed handshake of a client would prove that, but IPVS counts no handshakes. So
-        `served` is raised to simulate one, which makes the detector drop its suspicion. That is not done if
-        the counters show that clients get no answers either.
+        `simulated_handshakes` is raised to simulate one, which makes the detector drop its suspicion. That is
+        not done if the counters show that clients get no answers either.
         """
         activity = self._activity.setdefault(target, Activity())
-        if not (activity.admits_probes or activity.is_mute):
-            activity.served += 1
+        if not (activity.has_passed_probe or activity.fails_clients):
+            activity.simulated_handshakes += 1
         verdict = await super().connect(target, rs)
         if isinstance(verdict, Passed):
-            activity.admits_probes = True
-            activity.doubtful = 0
+            activity.has_passed_probe = True
+            activity.unverified_connections = 0
         return verdict
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:

@@ -25,9 +25,9 @@ These names of other modules appear throughout:
   `idle` since the last of those, and the SYNs (`known`) and refusals (`refused`) of clients that are not
   forged, since a server has answered them lately.
 - `Members` are the observed servers. `of(target)` returns each (service, server) that has this target, and
-  `beside(target)` the other targets of the same host.
-- `Target.at(rs, ...)` is the target at which another server would get the same clients. `way.sees_answers`
-  is false for DR and TUN, whose answers do not pass this node.
+  `others_on_host(target)` the other targets of the same host.
+- `Target.for_server(rs, ...)` is the target at which another server would get the same clients.
+  `way.sees_answers` is false for DR and TUN, whose answers do not pass this node.
 - A `ServiceState` has all its configured `servers`, also backups and failed ones. `usable` counts those that
   may get clients now, and `ejected` those that we have taken out.
 - A `ServerState` `is_usable` if it may get clients, and has `failed` if a health check says so. `since` is
@@ -303,7 +303,7 @@ class FailureDetector:
         """Handle the result of a probe that took so many seconds. An answer can still follow a timeout."""
         self._answers.note(target.host, verdict, took, step.now)
         if target in self._active and self.members.of(target):
-            self._on_own_result(step, target, verdict)
+            self._on_suspect_result(step, target, verdict)
         if isinstance(verdict, Passed):
             for suspect, others in self._active.items():
                 if others and target in others and self.members.of(suspect) and self.members.of(target):
@@ -416,7 +416,7 @@ class FailureDetector:
         self._states[target].probed_at = step.now
         step.probes.append(self._make_probe(target, SYNS_PER_PROBE, grace))
 
-    def _on_own_result(self, step: Step, target: Target, verdict: Verdict) -> None:
+    def _on_suspect_result(self, step: Step, target: Target, verdict: Verdict) -> None:
         """Handle the result of a probe of an active target. It is passed, failed, or unknown."""
         state = self._states[target]
         if state.stage is Stage.PAUSED:  # only time ends a pause
@@ -457,7 +457,9 @@ class FailureDetector:
         state = self._states[target]
         state.probed_at = step.now
         other_servers = self._sample_other_servers(target)
-        other_ports = self._sample(self.members.beside(target)) if state.fault is Reason.TIMEOUT else []
+        other_ports = (
+            self._sample(self.members.others_on_host(target)) if state.fault is Reason.TIMEOUT else []
+        )
         self._active[target] = set(other_servers)
         for group in (other_servers, other_ports):
             for other in group:  # the group shares the SYNs of one probe
@@ -586,14 +588,14 @@ class FailureDetector:
 
     def _eject_other_ports(self, step: Step, target: Target, fault: Reason, since: float) -> None:
         """Eject the other targets of a host that answers nothing, without examining each."""
-        for port in self.members.beside(target):
+        for port in self.members.others_on_host(target):
             if self._has_served_nobody(step, port, since):
                 self._states[port].advance(Trigger.HOST_SILENT)
                 self._states[port].ejection_ends_at = step.now + PROBE_ONLY_EJECTION_TIME
                 self._eject_failed(step, port, fault, since)
 
     def _examine_unanswered(self, step: Step, unanswered: set[Target], since: float) -> None:
-        for other in sorted(unanswered - self._active.keys(), key=_in_order):
+        for other in sorted(unanswered - self._active.keys(), key=_sort_key):
             if other not in self._waiting and self._count_examinations() >= MAX_EXAMINATIONS:
                 continue  # its first client starts the examination
             if not self._has_served_nobody(step, other, since):
@@ -706,7 +708,7 @@ class FailureDetector:
         The order of the file often follows the racks, so neighbouring servers may fail together. The targets
         are sorted first, so that the choice is reproducible.
         """
-        return self._draw(sorted(targets, key=_in_order), min(count, len(targets)))
+        return self._draw(sorted(targets, key=_sort_key), min(count, len(targets)))
 
     def _sample_other_servers(self, target: Target) -> list[Target]:
         """Return targets of other servers in its pool, which would get the same clients."""
@@ -719,7 +721,7 @@ class FailureDetector:
         if len(servers) > SAMPLE_SIZE:
             servers = self._draw(servers, SAMPLE_SIZE)
         virtual = service.vs.endpoint.address if service.vs.endpoint else None
-        others = [target.at(server.rs, virtual) for server in servers]
+        others = [target.for_server(server.rs, virtual) for server in servers]
         return self._sample(
             [other for other in others if other and other != target and self.members.of(other)]
         )
@@ -734,5 +736,5 @@ def _probe_interval(fault_age: float) -> float:
     return min(max(MIN_PROBE_INTERVAL, fault_age / FAULT_AGE_PER_INTERVAL), MAX_PROBE_INTERVAL)
 
 
-def _in_order(target: Target) -> bytes:
+def _sort_key(target: Target) -> bytes:
     return target.key

@@ -44,7 +44,7 @@ MAX_POLL_INTERVAL: Final = 0.25  # s
 POLLING: Final = Budget(0.02)
 
 
-class Shape(NamedTuple):
+class RuleInputs(NamedTuple):
     """The inputs of the table's rules. While they stay equal, only the sets of servers have to change."""
 
     ways: set[Way]
@@ -73,7 +73,7 @@ class KernelSource(Sockets):
         self._members = Members()
         self._base = Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
-        self._shape: Shape | None = None  # of `_base`
+        self._rule_inputs: RuleInputs | None = None  # of `_base`
         self._observed: list[ServiceKey] = []
         self._table = ManagedTable(reconciler, CLIENTS_TABLE, adopts=False, every=1)
         self._wanted = Objects()
@@ -85,7 +85,7 @@ class KernelSource(Sockets):
         self._poll_pace = Pace(
             POLLING, share=POLLING.share, interval=POLL_INTERVAL, max_pause=MAX_POLL_INTERVAL
         )
-        self._beat_at = 0.0
+        self._heartbeat_sent_at = 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
         if self._dataplane not in KERNEL_DATAPLANES:
@@ -106,13 +106,15 @@ class KernelSource(Sockets):
         await self._update_heartbeat(config, members)
 
     async def _rebuild_base(self, config: Config, members: Members) -> None:
-        blocks = [service.vs for service in members.services]
+        virtual_servers = [service.vs for service in members.services]
         with short_switch_interval():
             if members.services is not self._members.services:  # otherwise only pools have changed
                 self._observed = await asyncio.to_thread(
-                    lambda: [key for vs in blocks for key in service_keys(vs, config)]
+                    lambda: [key for vs in virtual_servers for key in service_keys(vs, config)]
                 )
-            self._base, self._shape = await asyncio.to_thread(self._build, config, blocks, members.by_way)
+            self._base, self._rule_inputs = await asyncio.to_thread(
+                self._build, config, virtual_servers, members.by_way
+            )
         self._members = members
         self._released = None
 
@@ -131,38 +133,41 @@ class KernelSource(Sockets):
         # services after another program's change.
         if self._reconciler.is_restoring_services:
             return
-        is_heard = await self._table.use(partial(_hears, self._heartbeat))
+        is_heard = await self._table.use(partial(_heartbeat_arrives, self._heartbeat))
         # A full conntrack table also drops the heartbeat, and is reported elsewhere.
         if not (is_heard or is_conntrack_full() or registry.current().overload.is_table_full):
             raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
 
     def _build(
-        self, config: Config, blocks: list[VirtualServer], servers: rules.Names
-    ) -> tuple[Objects, Shape]:
+        self, config: Config, virtual_servers: list[VirtualServer], servers: rules.Names
+    ) -> tuple[Objects, RuleInputs]:
         def are_fullnat() -> Iterator[bool]:
-            return (rs.forwarding is Forwarding.FNAT for vs in blocks for rs in vs.real_servers)
+            return (rs.forwarding is Forwarding.FNAT for vs in virtual_servers for rs in vs.real_servers)
 
         has_fullnat = any(are_fullnat())
         options = rules.Options(
             in_ipvs=self._dataplane == IPVS,
             has_fullnat=has_fullnat,
             is_tracked=self._dataplane != IPVS or (has_fullnat and all(are_fullnat())),
-            has_syn_proxy=any(vs.syn_proxy for vs in blocks),
-            redispatches=any(vs.redispatch for vs in blocks),
+            has_syn_proxy=any(vs.syn_proxy for vs in virtual_servers),
+            redispatches=any(vs.redispatch for vs in virtual_servers),
             mark=1 << config.global_defs.mark_bit,
         )
         exempt = (key for vs in exempt_services(config) for key in service_keys(vs, config))
-        of_tcp = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
-        shape = Shape(set(servers), self._observed, options, of_tcp)
-        table = rules.with_servers(self._base, servers) if shape == self._shape else None
-        return table or rules.table(servers, self._observed, options, of_tcp), shape
+        exempt_tcp = [key for key in exempt if key.protocol in (None, Protocol.TCP)]
+        inputs = RuleInputs(set(servers), self._observed, options, exempt_tcp)
+        table = rules.with_servers(self._base, servers) if inputs == self._rule_inputs else None
+        return table or rules.table(servers, self._observed, options, exempt_tcp), inputs
 
     async def waiting(self) -> dict[Target, float]:
         await asyncio.sleep(self._poll_pace.pause)
         if self._reader is None:
             return {}
-        if self._heartbeat is not None and time.monotonic() - self._beat_at > rules.HEARTBEAT_TIME / 4:
-            self._beat_at = time.monotonic()
+        if (
+            self._heartbeat is not None
+            and time.monotonic() - self._heartbeat_sent_at > rules.HEARTBEAT_TIME / 4
+        ):
+            self._heartbeat_sent_at = time.monotonic()
             self._heartbeat.send()
         began = time.thread_time()
         ages = {}
@@ -178,10 +183,10 @@ class KernelSource(Sockets):
         return ages
 
     def counts(self, target: Target) -> Counts:
-        def read(word: str) -> tuple[int, int]:
+        def read(base_name: str) -> tuple[int, int]:
             """Return the packets of a counter, and the milliseconds until it expires."""
             assert self._reader is not None
-            return self._reader.counter(f"{word}_{target.way.name}", target.key)
+            return self._reader.counter(f"{base_name}_{target.way.name}", target.key)
 
         completed, left_ms = read("completed")
         begun, _ = read("begun")
@@ -205,10 +210,10 @@ class KernelSource(Sockets):
                 return {}
             return {key: packets for key, (packets, _) in table.counters(name).items()}
 
-        def of_targets(word: str, port: bytes = b"") -> dict[Target, int]:
+        def read_by_target(base_name: str, port: bytes = b"") -> dict[Target, int]:
             by_target = {}
             for way in ways:
-                for key, packets in read(f"{word}_{way.name}").items():
+                for key, packets in read(f"{base_name}_{way.name}").items():
                     by_target[Target(way, key + port)] = packets
             return by_target
 
@@ -217,14 +222,16 @@ class KernelSource(Sockets):
             for key, packets in read(f"arrived_{kind.name}").items():
                 arrived[kind.decode(key)] = packets
         # The keys of `others` have no port, so they get port 0.
-        begun = of_targets("begun") | of_targets("others", port=bytes(4))
-        return Reading(arrived, begun, of_targets("completed"))
+        begun = read_by_target("begun") | read_by_target("others", port=bytes(4))
+        return Reading(arrived, begun, read_by_target("completed"))
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         self._reschedule(waited)
         services = {target: self._services_of(target) for target in targets if target.way.sees_answers}
         if services:
-            delete = partial(self._delete_entries, services, self._shape.exempt if self._shape else ())
+            delete = partial(
+                self._delete_entries, services, self._rule_inputs.exempt if self._rule_inputs else ()
+            )
             with short_switch_interval():
                 await asyncio.to_thread(run_in, self._namespace, delete)
 
@@ -257,11 +264,11 @@ class KernelSource(Sockets):
         self._heartbeat = None
         self._members = Members()
         self._base = Objects()
-        self._shape = None
+        self._rule_inputs = None
         await self._table.close(keep_table=False)
 
 
-def _hears(heartbeat: Heartbeat, table: NamedTable) -> bool:
+def _heartbeat_arrives(heartbeat: Heartbeat, table: NamedTable) -> bool:
     """Send a heartbeat, and return whether the rules have seen it.
 
     Also return True if the table needed a repair: another program has then just changed the rules, so a

@@ -72,8 +72,8 @@ FAILURE: Final = Problem(
 
 MISSED: Final = Unknown(Reason.LOCAL_ERROR, "the check has missed its path to the virtual address")
 MISSED_REMEDY: Final = "let the firewall pass these checks and UDP to 127.0.0.1, or choose another `mark_bit`"
-ORDINARY: Final = "a check does not travel as the packets of clients do"
-ORDINARY_REMEDY: Final = "give this virtual server `check_via_service off`"
+NOT_RELAYED: Final = "a check does not travel as the packets of clients do"
+NOT_RELAYED_REMEDY: Final = "give this virtual server `check_via_service off`"
 
 
 class Relay(Component):
@@ -92,27 +92,27 @@ class Relay(Component):
         self._capabilities = capabilities
         self._is_active = dataplane in (IPVS, DPVS)
         self._condition = Condition()
-        self._gaps = Condition()  # the problems of checks that cannot take the clients' path
+        self._unrelayed_checks = Condition()  # the problems of checks that cannot take the clients' path
         self._routes: dict[bytes, Route] = {}  # of checks, by their ticket
         # The problems of checks whose packets have not passed the relay, by their ticket.
         self._missed: dict[bytes, Problem] = {}
         # The connections whose SYN is expected, by the server's address and our port.
         self._announced: dict[bytes, Route] = {}
         self._flows = Flows()
-        self._opened = contextlib.ExitStack()
+        self._resources = contextlib.ExitStack()
         self._queue: PacketQueue | None = None
         self._table = ManagedTable(reconciler, RELAY_TABLE, self._condition)
-        self._senders: dict[int, socket.socket] = {}
+        self._raw_sockets: dict[int, socket.socket] = {}
         self._servers: set[Address] = set()
         self._mark = 0
         self._has_own_namespace = False  # IPVS has a network namespace of its own
 
     async def prepare(self, config: Config) -> None:
         """Add the routes of `config` and keep the old ones, because checks of both run during a reload."""
-        await self._follow(config, self._routes, self._servers)
+        await self._update_routes(config, self._routes, self._servers)
 
     async def configure(self, config: Config) -> None:
-        await self._follow(config, {}, set())
+        await self._update_routes(config, {}, set())
 
     async def prepare_pools(self, change: PoolChange) -> None:
         if change.concerns(_may_be_relayed):
@@ -122,22 +122,24 @@ class Relay(Component):
         if change.concerns(_may_be_relayed):
             await self.configure(change.config)
 
-    async def _follow(self, config: Config, routes: dict[bytes, Route], servers: set[Address]) -> None:
+    async def _update_routes(self, config: Config, routes: dict[bytes, Route], servers: set[Address]) -> None:
         routes = dict(routes)
         servers = set(servers)
-        gaps = []
+        unrelayed = []
         for vs in config.virtual_servers:
             if vs.observe_clients or vs.check_via_service:
                 servers.update(rs.endpoint.address for rs in vs.real_servers if rs.forwarding in DIRECT)
             for check, blocker in relayed_checks(vs):
                 if check.service_path is None:
-                    gaps.append(Problem(FAILURE.kind, ORDINARY, vs_name(vs), blocker, ORDINARY_REMEDY))
+                    unrelayed.append(
+                        Problem(FAILURE.kind, NOT_RELAYED, vs_name(vs), blocker, NOT_RELAYED_REMEDY)
+                    )
                 else:
                     ticket = check.ticket()
                     route = Route(check.target.address.packed, check.service_path)
                     routes[ticket] = self._routes.get(ticket, route)
                     routes[ticket].where = vs_name(vs)
-        self._gaps.set(dict.fromkeys(gaps))
+        self._unrelayed_checks.set(dict.fromkeys(unrelayed))
         self._routes = routes
         self._servers = servers
         self._mark = 1 << config.global_defs.mark_bit
@@ -145,16 +147,16 @@ class Relay(Component):
         self._has_own_namespace = config.global_defs.net_namespace_ipvs is not None
         is_impossible = any(map(self._capabilities.lack, (RELAYED_CHECKS, RELAYED_PROBES)))
         if servers and self._is_active and not is_impossible:
-            await self._condition.keep(self._keep, FAILURE)
+            await self._condition.keep(self._open_and_write, FAILURE)
         else:
             await self.close(keep_table=False)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
         self._queue = None
-        self._senders = {}
+        self._raw_sockets = {}
         self._missed = {}
-        with self._opened:
+        with self._resources:
             await self._table.close(keep_table=False)
 
     def problems(self) -> list[Problem]:
@@ -181,7 +183,9 @@ class Relay(Component):
             return verdict
         if check.KIND == "PYTHON_CHECK" and not route.was_announced:
             evidence = f"{check.label()} opens no TCP connection to its server with Python's sockets"
-            self._report(ticket, Problem(FAILURE.kind, ORDINARY, route.where, evidence, ORDINARY_REMEDY))
+            self._report(
+                ticket, Problem(FAILURE.kind, NOT_RELAYED, route.where, evidence, NOT_RELAYED_REMEDY)
+            )
             return verdict
         what = "a check misses its path to the virtual address, and removes no server"
         evidence = f"no packet of {check.KIND} for {check.target.address} has passed the relay"
@@ -199,24 +203,24 @@ class Relay(Component):
         if self._queue is None or self._condition.problems or self._has_own_namespace:
             raise KeepaliveError("probes cannot reach the virtual address of a DR or TUN server")
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
-        name = rs.endpoint.address.packed + probe.getsockname()[1].to_bytes(2)
-        self._announced[name] = Route(rs.endpoint.address.packed, path_to(virtual, rs))
+        connection_key = rs.endpoint.address.packed + probe.getsockname()[1].to_bytes(2)
+        self._announced[connection_key] = Route(rs.endpoint.address.packed, path_to(virtual, rs))
         try:
             yield
         finally:
-            self._announced.pop(name, None)
+            self._announced.pop(connection_key, None)
 
-    async def _keep(self) -> None:
+    async def _open_and_write(self) -> None:
         loop = asyncio.get_running_loop()
         if self._queue is None:
-            queue = self._opened.enter_context(contextlib.closing(PacketQueue()))
+            queue = self._resources.enter_context(contextlib.closing(PacketQueue()))
             self._queue = queue
             loop.add_reader(queue.fileno(), queue.serve, self._relay)
-            self._opened.callback(loop.remove_reader, queue.fileno())
-        for family in set(map(family_of, self._servers)) - self._senders.keys():
+            self._resources.callback(loop.remove_reader, queue.fileno())
+        for family in set(map(family_of, self._servers)) - self._raw_sockets.keys():
             sender = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.IPPROTO_RAW)
-            self._senders[family] = self._opened.enter_context(sender)
-        for sender in self._senders.values():
+            self._raw_sockets[family] = self._resources.enter_context(sender)
+        for sender in self._raw_sockets.values():
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, struct.pack("=I", self._mark))
         await self._table.write(_table(self._servers, self._mark, self._queue.number))
 
@@ -232,9 +236,11 @@ class Relay(Component):
         if queued.hook == PREROUTING:
             return self._flows.restore(segment) or queued.packet
         is_resent = bool(queued.mark & self._mark)
-        name = segment.destination + segment.body[SOURCE_PORT]
-        new = self._announced.pop(name, None) if segment.is_syn and not is_resent else None
-        route = self._flows.route_of(segment, new)
+        connection_key = segment.destination + segment.body[SOURCE_PORT]
+        announced_route = (
+            self._announced.pop(connection_key, None) if segment.is_syn and not is_resent else None
+        )
+        route = self._flows.route_of(segment, announced_route)
         if route is None:
             return queued.packet
         if route.path.tunnel is not None or is_resent:
@@ -244,7 +250,7 @@ class Relay(Component):
         server = ip_address(segment.destination)
         # If the send fails, TCP retransmits the packet.
         with contextlib.suppress(OSError):
-            self._senders[family_of(server)].sendto(queued.packet, (str(server), 0))
+            self._raw_sockets[family_of(server)].sendto(queued.packet, (str(server), 0))
         return None
 
     def _announce(self, port: bytes, ticket: bytes) -> None:
@@ -261,10 +267,10 @@ def _may_be_relayed(vs: VirtualServer) -> bool:
     return is_wanted and any(rs.forwarding in DIRECT for rs in vs.real_servers)
 
 
-def _table(servers: Collection[Address], mark: int, number: int) -> Objects:
-    """Return the table that sends tickets, relayed packets and their answers to the queue `number`."""
+def _table(servers: Collection[Address], mark: int, queue_number: int) -> Objects:
+    """Return the table that sends tickets, relayed packets and their answers to the queue `queue_number`."""
     built = Objects()
-    queue = rule.queue_to(number)
+    queue = rule.queue_to(queue_number)
     # A socket asks for the relay by its priority. The set `asking` then remembers the connection, so that its
     # resent packets, its reset and its answers are recognized without that priority.
     asks = rule.has_number(rule.PRIORITY, RELAYED_PRIORITY)
@@ -274,20 +280,22 @@ def _table(servers: Collection[Address], mark: int, number: int) -> Objects:
     leave = [is_ticket + queue]
     for family in sorted(set(map(family_of, servers))):
         source, source_port, destination, port = rule.ENDS[family]
-        ours = f"servers{DIGIT[family]}"
+        server_set = f"servers{DIGIT[family]}"
         asking = f"asking{DIGIT[family]}"
-        built.sets[ours] = Set((destination,))
-        built.elements[ours] = {server.packed: MEMBER for server in servers if family_of(server) is family}
+        built.sets[server_set] = Set((destination,))
+        built.elements[server_set] = {
+            server.packed: MEMBER for server in servers if family_of(server) is family
+        }
         built.sets[asking] = Set((source, source_port, port), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT)
         tcp = rule.only(family, Protocol.TCP)
-        ends = rule.load(source, source_port, port)
-        note = ends + rule.keep_in(asking, FLOW_TIME) + rule.set_number(rule.PRIORITY, 0)
-        leave.append(tcp + asks + rule.load(destination) + rule.is_in(ours) + note + queue)
-        leave.append(tcp + is_resent + ends + rule.is_in(asking) + queue)
+        load_connection = rule.load(source, source_port, port)
+        remember = load_connection + rule.keep_in(asking, FLOW_TIME) + rule.set_number(rule.PRIORITY, 0)
+        leave.append(tcp + asks + rule.load(destination) + rule.is_in(server_set) + remember + queue)
+        leave.append(tcp + is_resent + load_connection + rule.is_in(asking) + queue)
         # The reset that ends a half-open check comes from no socket. Without it the server would ignore a SYN
         # with another sequence number for a minute.
-        is_reset = rule.tcp_flags(rule.RST, rule.RST) + rule.load(destination) + rule.is_in(ours)
-        leave.append(tcp + is_reset + ends + rule.is_in(asking) + queue)
+        is_reset = rule.tcp_flags(rule.RST, rule.RST) + rule.load(destination) + rule.is_in(server_set)
+        leave.append(tcp + is_reset + load_connection + rule.is_in(asking) + queue)
         arrive.append(tcp + rule.load(destination, port, source_port) + rule.is_in(asking) + queue)
     built.chains["arrive"] = Chain(tuple(arrive), Hooks.RELAY_ANSWER)
     built.chains["leave"] = Chain(tuple(leave), Hooks.RELAY_REQUEST)

@@ -73,13 +73,13 @@ EXPIRING: Final = objects.SET_DYNAMIC | objects.SET_TIMEOUT
 TCP: Final = rule.of_protocol(Protocol.TCP)
 FLAGS: Final = SYN | ACK | RST | FIN
 # Matches a segment without SYN and RST. The kernel masks four bytes faster than one.
-IS_PLAIN: Final = (
+NO_SYN_OR_RST: Final = (
     TCP
     + load(rule.payload(rule.TRANSPORT_HEADER, 12, 4))
     + rule.mask(bytes([0, SYN | RST, 0, 0]))
     + rule.compare(bytes(4))
 )
-CONSTANT: Final = rule.next_number(1, 0)  # loads 0, the only key of the set `running`
+LOAD_ZERO: Final = rule.next_number(1, 0)  # the only key of the set `running`
 ICMP_TYPE: Final = rule.payload(rule.TRANSPORT_HEADER, 0, 1)
 ICMP_CODE: Final = rule.payload(rule.TRANSPORT_HEADER, 1, 1)
 ICMP_HEADER: Final = 8  # bytes before the quoted packet
@@ -148,9 +148,9 @@ def table(
     _count_arrivals(built, services, options, _note_exempt_clients(built, exempt))
     forward = list[bytes]()
     leave = list[bytes]()
-    output = [IS_PLAIN + ACCEPT] if all(way.sees_answers for way in servers) else []
+    output = [NO_SYN_OR_RST + ACCEPT] if all(way.sees_answers for way in servers) else []
     for way in sorted(servers, key=lambda way: (not way.sees_answers, way.name)):
-        rules = _Rules(built, way, servers[way], options)
+        rules = _WayRules(built, way, servers[way], options)
         output += rules.requests(RequestHook.OUTPUT, waits=True, counts=options.in_ipvs)
         if way.sees_answers and not options.in_ipvs:
             forward += rules.requests(RequestHook.FORWARD, waits=True, counts=False)
@@ -159,10 +159,10 @@ def table(
             forward += rules.answers()
     built.sets["running"] = Set((SLOT,), flags=EXPIRING)
     beat = rule.has_bits(rule.MARK, options.mark) + rule.on_loopback(rule.OUTPUT_INTERFACE, DISCARD_PORT)
-    beat += CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
+    beat += LOAD_ZERO + rule.keep_in("running", HEARTBEAT_TIME)
     built.chains["output"] = Chain((*output, beat + rule.DROP), Hooks.HANDSHAKES_OUT)
     if forward:
-        built.chains["forward"] = Chain((IS_PLAIN + ACCEPT, *forward), Hooks.HANDSHAKES)
+        built.chains["forward"] = Chain((NO_SYN_OR_RST + ACCEPT, *forward), Hooks.HANDSHAKES)
     if leave:
         built.chains["leave"] = Chain(tuple(leave), Hooks.SYN_LEAVES)
     return built
@@ -246,7 +246,7 @@ def _by_suffix(way: Way, names: Collection[bytes]) -> dict[str, objects.Elements
     }
 
 
-class _Rules:
+class _WayRules:
     """Adds the chains and sets of one way to a table. A set is declared by its first use."""
 
     def __init__(self, built: Objects, way: Way, names: Collection[bytes], options: Options) -> None:
@@ -261,45 +261,45 @@ class _Rules:
         With `waits`, a SYN puts its server into `waiting`. With `counts`, the SYN is counted.
         """
         way = self._way
-        packet = _request(self._way)
+        packet = _request_packet(self._way)
         target = packet.target
         connection = packet.connection
-        before = []
-        actions = [self._wait(target, WAIT_TIME)] if waits else []
+        first_rules = []
+        actions = [self._mark_waiting(target, WAIT_TIME)] if waits else []
         if hook != RequestHook.FORWARD and way.method is not Forwarding.TUN:
             # Skip this node's own connections: their answers are not forwarded, so the rules would never see
             # them.
-            before.append(rule.FROM_THIS_HOST + ACCEPT)
+            first_rules.append(rule.FROM_THIS_HOST + ACCEPT)
         if waits:
-            pending = self._set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
-            before.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
+            pending = self._declare_set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
+            first_rules.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
         if counts:
             actions.append(self._count_syn(packet))
         if not way.sees_answers:
-            yield packet.has_flags(ACK, SYN | ACK | RST) + b"".join(self._complete(packet)) + ACCEPT
+            yield packet.has_flags(ACK, SYN | ACK | RST) + b"".join(self._complete_handshake(packet)) + ACCEPT
         elif hook == RequestHook.OUTPUT and self._options.has_syn_proxy and self._options.redispatches:
             # The SYN proxy never repeats its SYN, so a refusal of that SYN must pass. Such a SYN is
             # recognized by its acknowledgement number, which has the cookie and is not 0.
             is_proxied = load(rule.ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
-            actions.append(is_proxied + self._keep("passing", connection, PASS_TIME))
-        for suffix, is_ours, _ in self._servers(packet):
-            rules = before + actions
+            actions.append(is_proxied + self._add_to("passing", connection, PASS_TIME))
+        for suffix, is_observed, _ in self._servers(packet):
+            rules = first_rules + actions
             # Where clients choose the port, only a port that the server has served can make it a suspect.
             if suffix == ANY_PORT:
                 count = self._count("others", target[:1]) if counts else b""
-                rules.insert(len(before), self._lacks("served", target) + count + ACCEPT)
+                rules.insert(len(first_rules), self._is_not_in("served", target) + count + ACCEPT)
             if len(rules) == 1:
                 action = rules[0] + ACCEPT
             else:
-                action = self._chain(hook + suffix, packet, rules)
-            yield packet.has_flags(SYN) + is_ours + action
+                action = self._jump_to_new_chain(hook + suffix, packet, rules)
+            yield packet.has_flags(SYN) + is_observed + action
 
     def _count_syn(self, packet: Packet) -> bytes:
         known = b""
         # Count a SYN as `known` only if it has got into `pending`. If that set was full, the answer to the
         # SYN could not be counted, and the server would seem to ignore it.
         if self._way.sees_answers:
-            known = self._is_answered(packet.client[0]) + self._has("pending", packet.connection)
+            known = self._is_answered(packet.client[0]) + self._is_in("pending", packet.connection)
             known += self._count("known", packet.target)
         return self._count("begun", packet.target) + known
 
@@ -308,7 +308,7 @@ class _Rules:
         family = self._way.family
         server, server_port, client, client_port = rule.ENDS[family]
         packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
-        done = b"".join(self._complete(packet)) + self._keep("clients", (client,), CLIENT_TIME)
+        done = b"".join(self._complete_handshake(packet)) + self._add_to("clients", (client,), CLIENT_TIME)
         yield packet.has_flags(SYN | ACK) + done + ACCEPT
         yield from self._refusals_by_reset(packet)
         yield from self._refusals_by_icmp(family)
@@ -316,27 +316,32 @@ class _Rules:
     def _refusals_by_reset(self, packet: Packet) -> Iterator[bytes]:
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
         is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
-        for suffix, is_ours, name in self._servers(packet):
+        for suffix, is_observed, server_key in self._servers(packet):
             if suffix == ANY_PORT:
-                is_ours += self._has("served", packet.target)
-            rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, BY_RESET, suffix, name)]
-            yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)
+                is_observed += self._is_in("served", packet.target)
+            rules = [
+                self._mark_waiting(packet.target, WAIT_TIME),
+                *self._refusal_rules(packet, BY_RESET, suffix, server_key),
+            ]
+            yield is_refusal + is_observed + self._jump_to_new_chain(f"refuse{suffix}", packet, rules)
 
     def _refusals_by_icmp(self, family: Family) -> Iterator[bytes]:
         protocol, kind = UNREACHABLE[family]
         is_icmp = rule.only(family) + rule.of_protocol(protocol)
-        quoted = _inner(is_icmp, rule.TRANSPORT_HEADER, ICMP_HEADER, family)
+        quoted = _embedded_packet(is_icmp, rule.TRANSPORT_HEADER, ICMP_HEADER, family)
         is_error = quoted.match + load(ICMP_TYPE) + rule.compare(bytes([kind]))
         if family is Family.INET:
             is_error += load(ICMP_CODE) + rule.compare(bytes([NEEDS_FRAGMENTS]), equal=False)
-        for suffix, is_ours, name in self._servers(quoted, BY_ICMP):
+        for suffix, is_observed, server_key in self._servers(quoted, BY_ICMP):
             # Let the error pass if the quoted segment is not a SYN. An error may quote too little to show the
             # flags; this rule then does not match, and the error counts as a refusal.
-            is_later = load(quoted.flags) + rule.mask(bytes([SYN])) + rule.compare(b"\0") + ACCEPT
-            rules = [is_later, *self._refusal(quoted, BY_ICMP, suffix, name)]
-            yield is_error + is_ours + self._chain(f"icmp_refuse{suffix}", quoted, rules)
+            pass_unless_syn = load(quoted.flags) + rule.mask(bytes([SYN])) + rule.compare(b"\0") + ACCEPT
+            rules = [pass_unless_syn, *self._refusal_rules(quoted, BY_ICMP, suffix, server_key)]
+            yield is_error + is_observed + self._jump_to_new_chain(f"icmp_refuse{suffix}", quoted, rules)
 
-    def _refusal(self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]) -> Iterator[bytes]:
+    def _refusal_rules(
+        self, packet: Packet, prefix: str, suffix: str, server_key: tuple[Field, ...]
+    ) -> Iterator[bytes]:
         """Yield the rules that count a refusal and hold it back.
 
         A refusal counts only if a server has answered this client lately; otherwise the server may just deny
@@ -347,102 +352,104 @@ class _Rules:
         yield self._is_answered(client) + count
         if self._options.has_fullnat:
             # With source NAT the server cannot see who the client is, so every refusal counts.
-            yield self._lacks("clients", (client,)) + rule.has_bits(rule.STATUS, rule.STATUS_SNAT) + count
+            yield self._is_not_in("clients", (client,)) + rule.has_bits(rule.STATUS, rule.STATUS_SNAT) + count
         if self._options.redispatches:
-            yield from self._hold_back(packet, prefix, suffix, name)
+            yield from self._hold_back(packet, prefix, suffix, server_key)
 
     def _hold_back(
-        self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]
+        self, packet: Packet, prefix: str, suffix: str, server_key: tuple[Field, ...]
     ) -> Iterator[bytes]:
         """Yield the rules that drop a refusal for HOLD_TIME.
 
         It passes at once if the server is released, the client is exempt, or the heartbeat is missing.
         """
         client = rule.DESTINATION[self._way.family]
-        released = self._name(f"{prefix}released{suffix}")
+        released = self._full_name(f"{prefix}released{suffix}")
         connection = packet.connection
         held = f"{prefix}held"
         passing = f"{prefix}passing"
-        self._built.sets[released] = Set(name)
-        yield load(*name) + rule.is_in(released) + ACCEPT
+        self._built.sets[released] = Set(server_key)
+        yield load(*server_key) + rule.is_in(released) + ACCEPT
         exempt = f"{prefix}exempt_clients{DIGIT[self._way.family]}"
         if exempt in self._built.sets:
             client_key = (client,) if prefix == BY_ICMP else packet.client
             yield load(*client_key) + rule.is_in(exempt) + ACCEPT
-        yield CONSTANT + rule.is_not_in("running") + ACCEPT
+        yield LOAD_ZERO + rule.is_not_in("running") + ACCEPT
         # The first refusal of a connection enters it into both sets. `held` expires first. `passing`
         # stays longer and keeps the connection from being entered again, so the later refusals get
         # through.
-        note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
-        yield self._lacks(passing, connection) + note
-        yield self._has(held, connection) + rule.DROP
+        note = self._add_to(passing, connection, PASS_TIME) + self._add_to(held, connection, HOLD_TIME)
+        yield self._is_not_in(passing, connection) + note
+        yield self._is_in(held, connection) + rule.DROP
 
     def _servers(self, packet: Packet, prefix: str = "") -> Iterator[_ServerSet]:
         """Declare and yield the sets of the observed servers."""
         for suffix in sorted(self._names):
-            name = self._name(f"{prefix}servers{suffix}")
+            name = self._full_name(f"{prefix}servers{suffix}")
             fields = packet.target[:1] if suffix == ANY_PORT else (packet.target[0], packet.target[-1])
             self._built.sets.setdefault(name, Set(fields))
             self._built.elements[name] = self._names[suffix]
             yield _ServerSet(suffix, load(*fields) + rule.is_in(name), fields)
 
-    def _complete(self, packet: Packet) -> Iterator[bytes]:
+    def _complete_handshake(self, packet: Packet) -> Iterator[bytes]:
         """Yield the parts of one rule, which completes a pending handshake."""
         target = packet.target
-        yield self._has("pending", packet.connection)
-        yield load(*packet.connection) + rule.delete_from(self._name("pending"))
+        yield self._is_in("pending", packet.connection)
+        yield load(*packet.connection) + rule.delete_from(self._full_name("pending"))
         yield self._count("completed", target)
         # An element keeps the timeout with which it was added, and nft(8) cannot load a saved element that
         # expires later than its timeout. So add the element with the long time, and only then shorten it.
-        yield self._wait(target, WAIT_TIME) + self._wait(target, ANSWERED_TIME)
+        yield self._mark_waiting(target, WAIT_TIME) + self._mark_waiting(target, ANSWERED_TIME)
         # `completed` cannot serve as the set of served targets, because a lookup in it would raise its
         # counter.
         if ANY_PORT in self._names:
-            yield self._keep("served", target, COUNT_TIME)
+            yield self._add_to("served", target, COUNT_TIME)
 
-    def _wait(self, target: tuple[Field, ...], seconds: float) -> bytes:
-        waiting = self._set("waiting", target, sweep_interval=SWEEP_INTERVAL)
+    def _mark_waiting(self, target: tuple[Field, ...], seconds: float) -> bytes:
+        waiting = self._declare_set("waiting", target, sweep_interval=SWEEP_INTERVAL)
         return load(*target) + rule.keep_in(waiting, seconds)
 
     def _is_answered(self, client: Field) -> bytes:
-        return load(client) + rule.is_in(self._set("clients", (client,), MAX_CLIENTS))
+        return load(client) + rule.is_in(self._declare_set("clients", (client,), MAX_CLIENTS))
 
-    def _count(self, word: str, key: tuple[Field, ...]) -> bytes:
-        return load(*key) + rule.count_in(self._set(word, key), COUNT_TIME)
+    def _count(self, base_name: str, key: tuple[Field, ...]) -> bytes:
+        return load(*key) + rule.count_in(self._declare_set(base_name, key), COUNT_TIME)
 
-    def _keep(self, word: str, key: tuple[Field, ...], seconds: float) -> bytes:
-        return load(*key) + rule.keep_in(self._set(word, key, MAX_CONNECTIONS), seconds)
+    def _add_to(self, base_name: str, key: tuple[Field, ...], seconds: float) -> bytes:
+        return load(*key) + rule.keep_in(self._declare_set(base_name, key, MAX_CONNECTIONS), seconds)
 
-    def _has(self, word: str, key: tuple[Field, ...]) -> bytes:
-        return load(*key) + rule.is_in(self._name(word))
+    def _is_in(self, base_name: str, key: tuple[Field, ...]) -> bytes:
+        return load(*key) + rule.is_in(self._full_name(base_name))
 
-    def _lacks(self, word: str, key: tuple[Field, ...]) -> bytes:
-        return load(*key) + rule.is_not_in(self._name(word))
+    def _is_not_in(self, base_name: str, key: tuple[Field, ...]) -> bytes:
+        return load(*key) + rule.is_not_in(self._full_name(base_name))
 
-    def _set(
+    def _declare_set(
         self,
-        word: str,
+        base_name: str,
         key: tuple[Field, ...],
         size: int = objects.MAX_DYNAMIC_ELEMENTS,
         sweep_interval: float = 0,
     ) -> str:
         declared = Set(key, flags=EXPIRING, size=size, sweep_interval=sweep_interval)
-        self._built.sets.setdefault(self._name(word), declared)
-        return self._name(word)
+        self._built.sets.setdefault(self._full_name(base_name), declared)
+        return self._full_name(base_name)
 
-    def _chain(self, word: str, packet: Packet, rules: Iterable[bytes]) -> bytes:
+    def _jump_to_new_chain(self, base_name: str, packet: Packet, rules: Iterable[bytes]) -> bytes:
         """Add a chain, and return the jump to it.
 
         Each rule repeats `packet.match`, because nft(8) needs it to tell which headers the rule reads.
         """
-        self._built.chains[self._name(word)] = Chain((*(packet.match + rest for rest in rules), ACCEPT))
-        return rule.jump(self._name(word))
+        self._built.chains[self._full_name(base_name)] = Chain(
+            (*(packet.match + rest for rest in rules), ACCEPT)
+        )
+        return rule.jump(self._full_name(base_name))
 
-    def _name(self, word: str) -> str:
-        return f"{word}_{self._way.name}"
+    def _full_name(self, base_name: str) -> str:
+        return f"{base_name}_{self._way.name}"
 
 
-def _request(way: Way) -> Packet:
+def _request_packet(way: Way) -> Packet:
     """Return the fields of a client's packet as it leaves for a server, which is inside a tunnel with TUN."""
     source, source_port, destination, port = rule.ENDS[way.family]
     if way.method is not Forwarding.TUN:
@@ -455,11 +462,13 @@ def _request(way: Way) -> Packet:
         TunnelType.GRE: (probes.GRE, 8 if way.tunnel.checksum else 4),
     }[way.tunnel.type]
     start = probes.IP_HEADER[4 if way.family is Family.INET else 6] + header
-    inner = _inner(rule.only(way.family) + rule.of_protocol(protocol), rule.NETWORK_HEADER, start, way.inner)
+    inner = _embedded_packet(
+        rule.only(way.family) + rule.of_protocol(protocol), rule.NETWORK_HEADER, start, way.inner
+    )
     return inner._replace(target=(destination, *inner.target))
 
 
-def _inner(match: bytes, base: int, start: int, family: Family) -> Packet:
+def _embedded_packet(match: bytes, base: int, start: int, family: Family) -> Packet:
     """Return a segment of TCP without IP options that begins at `start` of another packet."""
 
     def at(offset: int, length: int) -> Field:

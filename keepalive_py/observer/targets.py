@@ -94,7 +94,7 @@ class Target(NamedTuple):
     def port(self) -> int:
         return int.from_bytes(self.key[PORT])
 
-    def at(self, rs: RealServer, fallback: Address | None) -> Target | None:
+    def for_server(self, rs: RealServer, fallback: Address | None) -> Target | None:
         """Return the target at which another server of the pool, `rs`, would get the same clients.
 
         A DR or TUN target needs a virtual address. If this target has none, `fallback` is used; without
@@ -133,13 +133,13 @@ def names_of(service: ServiceState, rs: RealServer) -> Iterator[tuple[Way, bytes
     address = rs.endpoint.address
     port = rs.endpoint.port
     # The families and ports of the service's addresses, which are several for a group.
-    lines = {
-        (line.addresses.family if line.addresses else line.family, line.port) for line in service.members
+    families_and_ports = {
+        (entry.addresses.family if entry.addresses else entry.family, entry.port) for entry in service.members
     }
-    for family, virtual_port in lines or {(None, port)}:
+    for family, virtual_port in families_and_ports or {(None, port)}:
         way = way_of(rs, family or service.vs.family)
-        used = port if way.sees_answers and port else virtual_port
-        yield way, encode_endpoint(address, used) if used else address.packed
+        server_port = port if way.sees_answers and port else virtual_port
+        yield way, encode_endpoint(address, server_port) if server_port else address.packed
 
 
 class Members:
@@ -210,7 +210,7 @@ class Members:
             hosts.update(name[:length] for name in names)
         return hosts
 
-    def beside(self, target: Target) -> list[Target]:
+    def others_on_host(self, target: Target) -> list[Target]:
         """Return the other targets of its host, as far as the file names their ports and addresses."""
         way = target.way
         host = target.host
@@ -229,8 +229,10 @@ class Members:
 def _serves(service: ServiceState, address: Address) -> bool:
     if service.vs.endpoint is not None:
         return service.vs.endpoint.address == address
-    lines = service.members
-    return not lines or any(line.addresses is None or address in line.addresses for line in lines)
+    group_entries = service.members
+    return not group_entries or any(
+        entry.addresses is None or address in entry.addresses for entry in group_entries
+    )
 
 
 def exempt_services(config: Config) -> Iterator[VirtualServer]:
@@ -239,8 +241,8 @@ def exempt_services(config: Config) -> Iterator[VirtualServer]:
     The rules drop refusals by server, so the clients of these virtual servers need an exemption.
     """
     ports: dict[Address, set[int]] = {}
-    plain = [vs for vs in config.virtual_servers if not vs.redispatch]
-    if not plain:
+    without_redispatch = [vs for vs in config.virtual_servers if not vs.redispatch]
+    if not without_redispatch:
         return
     for vs in config.virtual_servers:
         if vs.redispatch:
@@ -253,6 +255,6 @@ def exempt_services(config: Config) -> Iterator[VirtualServer]:
         used = ports.get(server.address, ())
         return bool(used) and (not server.port or 0 in used or server.port in used)
 
-    for vs in plain:
+    for vs in without_redispatch:
         if any(is_shared(rs.endpoint) for rs in (*vs.real_servers, vs.sorry_server) if rs is not None):
             yield vs

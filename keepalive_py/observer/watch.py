@@ -57,9 +57,9 @@ class Watch:
         # The fixed seed makes the detector's choices reproducible in tests.
         self._detector = FailureDetector(random.Random(0).sample)
         self._prober = Prober(source, self._on_result)
-        self._probes = Condition()
-        self._mover = Condition()
-        self._moves: dict[Target, float] = {}  # with the time since which clients wait
+        self._probe_errors = Condition()
+        self._move_loop = Condition()
+        self._pending_moves: dict[Target, float] = {}  # with the time since which clients wait
 
     @property
     def members(self) -> Members:
@@ -69,9 +69,9 @@ class Watch:
         self, members: Members, *, sees_all_answers: bool, unchanged: Container[ServiceState] = ()
     ) -> None:
         if not self.members.services:
-            self._mover.start(self._move_clients, UNMOVED, is_due=False)
+            self._move_loop.start(self._move_clients, UNMOVED, is_due=False)
         self._detector.sees_all_answers = sees_all_answers
-        self._begin_again(members, unchanged=unchanged)
+        self._restart_detector(members, unchanged=unchanged)
 
     def change_members(self, members: Members) -> None:
         with self._step() as step:
@@ -79,10 +79,10 @@ class Watch:
 
     async def close(self) -> None:
         await cancel_and_wait(self._prober.cancel())
-        await self._mover.end()
-        self._probes.forget()
-        self._moves = {}
-        self._begin_again(Members())
+        await self._move_loop.end()
+        self._probe_errors.forget()
+        self._pending_moves = {}
+        self._restart_detector(Members())
 
     async def poll(self) -> None:
         waiting = await self._source.waiting()
@@ -90,8 +90,8 @@ class Watch:
         # blame.
         overload = registry.current().overload
         waiting = {
-            target: value
-            for target, value in waiting.items()
+            target: syn_age
+            for target, syn_age in waiting.items()
             if not overload.concerns(target.host, target.port)
         }
         with self._step() as step:
@@ -108,7 +108,7 @@ class Watch:
                     stuck.append((service, server, reason))
         return stuck
 
-    def _begin_again(
+    def _restart_detector(
         self, members: Members, *, resumes: bool = True, unchanged: Container[ServiceState] = ()
     ) -> None:
         self._prober.cancel()
@@ -117,16 +117,18 @@ class Watch:
 
     def _on_result(self, target: Target, verdict: Verdict, took: float) -> None:
         if isinstance(verdict, Unknown):
-            self._probes.report(replace(UNEXAMINED, evidence=verdict.detail), lasts=PROBLEM_TIME)
+            self._probe_errors.report(replace(UNEXAMINED, evidence=verdict.detail), lasts=PROBLEM_TIME)
         with log.guard("the observer of clients"):
             try:
                 with self._step() as step:
                     self._detector.on_result(step, target, verdict, took)
             except (KeepaliveError, OSError) as error:
-                self._probes.report(replace(UNEXAMINED, evidence=evidence_of(error)), lasts=PROBLEM_TIME)
+                self._probe_errors.report(
+                    replace(UNEXAMINED, evidence=evidence_of(error)), lasts=PROBLEM_TIME
+                )
                 # The detector has lost this result, and its examination would wait for it for ever. So end
                 # all examinations. They are not resumed, because they would meet the same error at once.
-                self._begin_again(self.members, resumes=False)
+                self._restart_detector(self.members, resumes=False)
 
     @contextlib.contextmanager
     def _step(self) -> Iterator[Step]:
@@ -146,7 +148,7 @@ class Watch:
 
     def _carry_out(self, step: Step) -> None:
         if step.events:
-            events = [event for of_service in step.events.values() for event in of_service]
+            events = [event for service_events in step.events.values() for event in service_events]
             self._pools.on_change(list(step.events), events)
         for server in step.recovered:
             self._pools.check_again(server)
@@ -154,8 +156,8 @@ class Watch:
             self._prober.start(probe)
         for target, waited in step.moves.items():
             if any(service.vs.redispatch for service, _ in self.members.of(target)):
-                self._moves[target] = step.now - waited
-                self._mover.wake()
+                self._pending_moves[target] = step.now - waited
+                self._move_loop.wake()
         # Prolong the busy period only while clients are being moved. A pool that is wholly dead has
         # waiting clients for ever, and skipping routine jobs would not help them.
         if step.moves and self._detector.count_awaited() >= BUSY_TARGETS:
@@ -163,8 +165,8 @@ class Watch:
 
     async def _move_clients(self) -> None:
         """Move the waiting clients of all queued targets at once, after the ejections are in the table."""
-        moves = self._moves
-        self._moves = {}
+        moves = self._pending_moves
+        self._pending_moves = {}
         if moves:
             await self._pools.wait_synced()
             await self._source.move_clients(moves, asyncio.get_running_loop().time() - min(moves.values()))

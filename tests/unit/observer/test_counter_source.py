@@ -103,7 +103,7 @@ async def test_after_a_passed_probe_a_failed_one_counts(node):
 
 
 @pytest.mark.parametrize(
-    ("method", "server", "connections", "size", "is_mute"),
+    ("method", "server", "connections", "size", "fails_clients"),
     [
         (Forwarding.NAT, "10.0.0.1", 6, 120, True),
         (Forwarding.NAT, "10.0.0.1", 6, 121, False),
@@ -114,7 +114,7 @@ async def test_after_a_passed_probe_a_failed_one_counts(node):
     ],
 )
 def test_a_server_is_mute_if_new_clients_get_packets_as_small_as_resets(
-    method, server, connections, size, is_mute
+    method, server, connections, size, fails_clients
 ):
     family = Family.INET6 if ":" in server else Family.INET
     target = Target(Way(method, family, family), encode_endpoint(ip_address(server), 80))
@@ -128,9 +128,13 @@ def test_a_server_is_mute_if_new_clients_get_packets_as_small_as_resets(
         packets_out=5,
         bytes_out=100 + size,
     )
-    activity = Activity(doubtful=3)
+    activity = Activity(unverified_connections=3)
     activity.update(target, before, after, now=7)
-    assert (activity.is_mute, activity.doubtful, activity.doubted_at) == (is_mute, 9, 7)
+    assert (activity.fails_clients, activity.unverified_connections, activity.last_connection_at) == (
+        fails_clients,
+        9,
+        7,
+    )
 
 
 class Ipvs:

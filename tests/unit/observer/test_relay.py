@@ -260,6 +260,6 @@ async def test_the_checks_of_the_old_file_keep_their_path_until_the_reload_is_ov
 
 async def test_a_check_with_a_mark_of_its_own_is_reported(node):
     await node.start(service(check="TCP_CHECK {\nfwmark 3\n}"))
-    assert [problem.evidence for problem in node.relay._gaps.problems] == [
+    assert [problem.evidence for problem in node.relay._unrelayed_checks.problems] == [
         "TCP_CHECK has a fwmark of its own"
     ]

@@ -44,7 +44,7 @@ def test_with_nat_the_services_of_one_port_share_a_target():
     assert (shared.server, shared.port, shared.virtual) == (SERVER, 8080, None)
     assert owners(members, shared) == ["192.0.2.1:80", "192.0.2.2:80"]
     assert owners(members, target(members, 80)) == []
-    assert members.beside(shared) == [target(members, 9090)]
+    assert members.others_on_host(shared) == [target(members, 9090)]
     assert members.hosts() == {SERVER.packed, ip_address("10.0.0.2").packed}
 
 
@@ -53,7 +53,7 @@ def test_with_dr_each_virtual_address_has_its_own_target():
     first = target(members, 80, "192.0.2.1")
     assert (first.server, first.port, str(first.virtual)) == (SERVER, 80, "192.0.2.1")
     assert owners(members, first) == ["192.0.2.1:80"]
-    assert members.beside(first) == [target(members, 80, "192.0.2.2")]
+    assert members.others_on_host(first) == [target(members, 80, "192.0.2.2")]
 
 
 def test_a_group_serves_only_its_addresses():
@@ -65,7 +65,7 @@ def test_a_group_serves_only_its_addresses():
 def test_a_server_without_a_port_has_all_ports():
     members = members_of(service("fwmark 7", "10.0.0.1 0"))
     assert len(members.of(target(members, 4711))) == 1
-    assert members.beside(target(members, 4711)) == []
+    assert members.others_on_host(target(members, 4711)) == []
 
 
 @pytest.mark.parametrize(("method", "virtual", "port"), [("NAT", None, 81), ("DR", "192.0.2.1", 80)])
@@ -73,7 +73,7 @@ def test_the_same_clients_reach_another_server_at_its_target(method, virtual, po
     members = members_of(service("192.0.2.1 80", "10.0.0.1 80", f"10.0.0.2 {port}", method=method))
     other = members.services[0].servers[1].rs
     expected = target(members, port, virtual, other.endpoint.address)
-    assert target(members, 80, virtual).at(other, ip_address("192.0.2.99")) == expected
+    assert target(members, 80, virtual).for_server(other, ip_address("192.0.2.99")) == expected
 
 
 @pytest.mark.parametrize(
@@ -120,28 +120,30 @@ def test_a_pool_with_several_methods_has_the_target_of_each(server, name):
     members = members_of(text)
     with_nat, tunnelled = (state.rs for state in members.services[0].servers)
     first = target(members, 8080)
-    second = first.at(tunnelled, ip_address("192.0.2.1"))
+    second = first.for_server(tunnelled, ip_address("192.0.2.1"))
     assert (second.way.name, str(second.server), str(second.virtual), second.port) == (
         name,
         server,
         "192.0.2.1",
         80,
     )
-    assert (len(members.of(second)), second.at(with_nat, None)) == (1, first)
-    assert first.at(tunnelled, None) is None
+    assert (len(members.of(second)), second.for_server(with_nat, None)) == (1, first)
+    assert first.for_server(tunnelled, None) is None
 
 
 def test_another_server_without_a_port_gets_the_port_of_the_client():
     members = members_of(service("fwmark 7", "10.0.0.1 0", "10.0.0.2 0"))
     other = members.services[0].servers[1].rs
-    assert target(members, 4711).at(other, None) == target(members, 4711, server=other.endpoint.address)
+    assert target(members, 4711).for_server(other, None) == target(
+        members, 4711, server=other.endpoint.address
+    )
 
 
 def test_with_dr_the_ports_of_a_group_count_and_not_that_of_the_server():
     group = "virtual_server_group web {\n192.0.2.1 80\n192.0.2.1 443\n}\n"
     members = members_of(group, service("group web", "10.0.0.1 80", method="DR"))
     assert [len(members.of(target(members, port, "192.0.2.1"))) for port in (80, 443, 81)] == [1, 1, 0]
-    assert members.beside(target(members, 80, "192.0.2.1")) == []
+    assert members.others_on_host(target(members, 80, "192.0.2.1")) == []
 
 
 @pytest.mark.parametrize("head", ["fwmark 7", "group marks"])
@@ -162,4 +164,4 @@ def test_a_server_that_cannot_be_observed_does_not_hide_the_next_one():
 
 def test_other_hosts_do_not_hide_the_ports_of_this_one():
     members = members_of(service("192.0.2.1 80", "10.0.0.2 80", "10.0.0.1 80", "10.0.0.1 81"))
-    assert members.beside(target(members, 80)) == [target(members, 81)]
+    assert members.others_on_host(target(members, 80)) == [target(members, 81)]
