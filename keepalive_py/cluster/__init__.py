@@ -8,7 +8,7 @@ Each node watches the keys of its cluster, and keeps the last known state while 
 | `component`, `membership` | the daemon's component, and the object that wires all parts together |
 | `gateway`, `etcd` | the client of etcd |
 | `follower`, `position`, `keys` | read and watch the keys, and parse their values |
-| `order_log` | writes the keys that must survive a restore of etcd from an old backup |
+| `mutation_log` | writes the keys that must survive a restore of etcd from an old backup |
 | `overrides`, `maintenance` | the overrides for all nodes, and the maintenance lock |
 | `presence`, `nodes`, `known_nodes` | this node's state, that of the live nodes, and the list of all nodes |
 | `registrations`, `registrant` | real servers that register themselves |

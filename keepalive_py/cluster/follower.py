@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from keepalive_py.cluster.decisions.pacing import next_pause
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item, Snapshot
-from keepalive_py.cluster.order_log import RECORDS, OrderLog, Part
+from keepalive_py.cluster.mutation_log import RECORDS, MutationLog, Part
 from keepalive_py.cluster.position import REPAIR_KEY, Position
 from keepalive_py.system import log
 from keepalive_py.system.gc_control import gc_frozen_after
@@ -24,7 +24,7 @@ class Follower:
     """The task that reads all keys, watches their changes, and reconnects after a failure.
 
     - `parts` apply the keys, each those with its prefix. The keys that have to survive a restore of etcd go
-      to `order_log` instead, which passes them on to its own readers.
+      to `mutation_log` instead, which passes them on to its own readers.
     - `position` records the revision that was reached.
     - `on_read` gets each full snapshot before it is applied.
     - `writers` are started after each connection, and cancelled when it is lost.
@@ -35,7 +35,7 @@ class Follower:
     def __init__(
         self,
         client: EtcdClient,
-        order_log: OrderLog,
+        mutation_log: MutationLog,
         parts: Mapping[str, Part],
         position: Position,
         on_read: Callable[[Snapshot], Awaitable[None]],
@@ -46,7 +46,7 @@ class Follower:
         self._is_loss_logged = False
         self.position = position
         self._client = client
-        self._order_log = order_log
+        self._mutation_log = mutation_log
         self._parts = parts
         self._on_read = on_read
         self._writers = writers
@@ -105,12 +105,12 @@ class Follower:
 
     async def _apply(self, groups: Mapping[str, Mapping[str, Item]], *, is_complete: bool) -> None:
         """Pass keys, grouped by prefix, to their readers. `is_complete` means that these are all keys."""
-        order_log_items = {}
-        for prefix in (RECORDS, *self._order_log.readers):
+        mutation_log_items = {}
+        for prefix in (RECORDS, *self._mutation_log.readers):
             for name, item in groups.get(prefix, {}).items():
-                order_log_items[prefix + name] = item
-        if order_log_items or is_complete:
-            await self._order_log.update(order_log_items, is_complete=is_complete)
+                mutation_log_items[prefix + name] = item
+        if mutation_log_items or is_complete:
+            await self._mutation_log.update(mutation_log_items, is_complete=is_complete)
         for prefix, part in self._parts.items():
             changes = groups.get(prefix, {})
             if changes or is_complete:

@@ -45,7 +45,7 @@ class LocalVersion:
         self.trial: Trial | None = None
         self.failed: Version | None = None  # the last version that failed here; `failure` has the reason
         self.edit = ""  # the path of a copy of an unpublished edit that a version has replaced
-        self.offered = ""  # the digest of the text that this node published last
+        self.published_digest = ""  # the digest of the text that this node published last
         # The newest version of the cluster. It is not saved, but its texts are kept, because after a restore
         # of etcd this node may have the only copy.
         self.newest: Version | None = None
@@ -59,7 +59,7 @@ class LocalVersion:
     async def load(self) -> None:
         saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
         if saved is not None:
-            self.running, self.trial, self.failed, self.edit, self.offered = saved
+            self.running, self.trial, self.failed, self.edit, self.published_digest = saved
 
     def _parse(self, saved: Json) -> tuple[Version | None, Trial | None, Version | None, str, str] | None:
         if typed(saved["cluster"], str) != self._cluster:
@@ -96,9 +96,9 @@ class LocalVersion:
                 "trial": trial and _trial_json(trial),
                 "failed": self.failed and self.failed.as_json(),
                 "edit": self.edit,
-                "offered": self.offered,
+                "offered": self.published_digest,
             }
-            needed = {self.offered}
+            needed = {self.published_digest}
             if trial:
                 needed |= {trial.previous, trial.version.digest}
             for version in filter(None, (running, self.newest)):

@@ -13,7 +13,7 @@ from typing import Final
 from keepalive_py.cluster.decisions.lock import may_acquire, must_release, must_take
 from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys, parse_record
-from keepalive_py.cluster.order_log import Change, OrderLog
+from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
@@ -64,8 +64,8 @@ class MaintenanceLock:
 
     The callback `drain` returns the drain of all addresses of this node, if there is one. This node needs the
     lock while it has such a drain, and between `acquire` and `release`. The task `run` corrects the key
-    accordingly. All writes go through `OrderLog.change`, a compare-and-swap that calls back with the present
-    value.
+    accordingly. All writes go through `MutationLog.change`, a compare-and-swap that calls back with the
+    present value.
 
     `update` and `keys` name each key by what follows its prefix. The lock's key is the prefix itself, so its
     name is "".
@@ -76,20 +76,20 @@ class MaintenanceLock:
         self.changed = asyncio.Event()  # the key or the drain has changed
         self._node = node
         self._drain = drain
-        self._outage: Outage | None = None
-        # The outage that `acquire` was called with, until `release`. `_outage` is what etcd has.
-        self._claim: Outage | None = None
+        self._stored_outage: Outage | None = None
+        # The outage that `acquire` was called with, until `release`. `_stored_outage` is what etcd has.
+        self._requested_outage: Outage | None = None
         self._writing = asyncio.Lock()
 
     @property
     def outage(self) -> Outage | None:
         """The node that is out of service now, as far as this node knows."""
-        return _active(self._outage)
+        return _active(self._stored_outage)
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         item = items.get("")
         if item is not None or is_complete:
-            self._outage = self.read(item)
+            self._stored_outage = self.read(item)
             self.changed.set()
 
     def read(self, item: Item | None) -> Outage | None:
@@ -106,7 +106,7 @@ class MaintenanceLock:
         if not may_acquire(self._node, outage.node if outage else None):
             raise ApiError(409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or force it")
 
-    async def acquire(self, order_log: OrderLog, outage: Outage, *, force: bool) -> None:
+    async def acquire(self, mutation_log: MutationLog, outage: Outage, *, force: bool) -> None:
         """Take the lock. Raises ApiError if another node is out of service, or etcd cannot be asked.
 
         With `force`, both cases are ignored.
@@ -119,26 +119,26 @@ class MaintenanceLock:
 
         async with self._writing:
             try:
-                await order_log.change(MAINTENANCE, choose)
+                await mutation_log.change(MAINTENANCE, choose)
             except EtcdError as error:
                 if not force:
                     raise unavailable(
                         f"cannot ask etcd whether another node is out of service: {error}",
                         "force it if none is",
                     ) from None
-            self._claim = outage
+            self._requested_outage = outage
         self.changed.set()
 
-    async def release(self, order_log: OrderLog) -> None:
+    async def release(self, mutation_log: MutationLog) -> None:
         """End the outage of this node, now or when etcd answers again."""
-        self._claim = None
+        self._requested_outage = None
         try:
-            await self._reconcile(order_log)
+            await self._reconcile(mutation_log)
         except EtcdError as error:
             log.event(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
             self.changed.set()
 
-    async def release_for(self, node: str, order_log: OrderLog) -> None:
+    async def release_for(self, node: str, mutation_log: MutationLog) -> None:
         """End the outage of a node that will not return. Raises EtcdError."""
 
         def choose(value: str | None) -> Change | None:
@@ -146,41 +146,41 @@ class MaintenanceLock:
             return Change(None) if outage is not None and outage.node == node else None
 
         async with self._writing:
-            await order_log.change(MAINTENANCE, choose)
+            await mutation_log.change(MAINTENANCE, choose)
 
-    async def run(self, order_log: OrderLog) -> None:
+    async def run(self, mutation_log: MutationLog) -> None:
         """Correct the key whenever it disagrees with this node's state, for as long as etcd is followed."""
         with WriteFailures() as failures:
             while True:
                 self.changed.clear()
                 try:
                     if self._correction(self.outage) is not None:
-                        await self._reconcile(order_log)
+                        await self._reconcile(mutation_log)
                 except EtcdError as error:
                     await failures.wait_after("the maintenance lock", error)
                 else:
                     failures.clear()
                     await self.changed.wait()
 
-    async def _reconcile(self, order_log: OrderLog) -> None:
+    async def _reconcile(self, mutation_log: MutationLog) -> None:
         async with self._writing:
-            await order_log.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
+            await mutation_log.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
 
     def _correction(self, present: Outage | None) -> Change | None:
         """Return the change that takes or releases the lock as this node's state requires, if any."""
-        own = self._own_outage()
+        our_outage = self._own_outage()
         holder = present.node if present else None
         # An unreadable value may be the lock of a newer release, so it is not overwritten.
         if self.keys.unreadable:
             return None
-        if own is not None and must_take(holder, is_out=True):
-            return Change(encode(own), own.created_at)
-        return Change(None) if must_release(self._node, holder, is_out=own is not None) else None
+        if our_outage is not None and must_take(holder, is_out=True):
+            return Change(encode(our_outage), our_outage.created_at)
+        return Change(None) if must_release(self._node, holder, is_out=our_outage is not None) else None
 
     def _own_outage(self) -> Outage | None:
         drain = self._drain()
         if drain is None:
-            return _active(self._claim)
+            return _active(self._requested_outage)
         return Outage(self._node, DRAINED, drain.by, drain.reason, drain.created_at, drain.expires_at)
 
 

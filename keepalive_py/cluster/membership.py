@@ -20,8 +20,8 @@ from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
 from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
+from keepalive_py.cluster.mutation_log import MutationLog
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
-from keepalive_py.cluster.order_log import OrderLog
 from keepalive_py.cluster.overrides import OVERRIDES, ClusterOverrides, OverrideTable
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.presence import NODES, Presence
@@ -84,20 +84,20 @@ class Membership:
         # The two clients of etcd, and the writer of the keys that must survive a restore of etcd from a
         # backup.
         client = EtcdClient(self._gateway, f"{PREFIX}{block.name}/")
-        order_log = OrderLog(client, parts.state, block.name, self.node)
+        mutation_log = MutationLog(client, parts.state, block.name, self.node)
         self._client = client
-        self._order_log = order_log
+        self._mutation_log = mutation_log
         self._versions = Versions(EtcdClient(self._gateway, f"{VERSIONS_PREFIX}{block.name}/"))
         # The parts, each of which handles one kind of key.
         self._overrides = ClusterOverrides(parts.overrides)
         self._lock = MaintenanceLock(self.node, parts.drain)
         limit = Limit(block.max_lease_removals, block.lease_removal_window)
-        self._upgrade_waits = ""  # why an upgrade waits
+        self._upgrade_blocker = ""  # why an upgrade waits
         self._registrations = Registrations(parts.state, parts.configuration.offer_pools, parts.health, limit)
         self._nodes = Nodes()
         self._known_nodes = KnownNodes(client, self._nodes.by_name.keys)
         self._rollout = Rollout(
-            block, self.node, order_log, self._versions, self._nodes, parts.switch, parts.state
+            block, self.node, mutation_log, self._versions, self._nodes, parts.switch, parts.state
         )
         self._nodes.on_change = self._on_nodes_change
         self._on_nodes = parts.on_nodes
@@ -106,9 +106,9 @@ class Membership:
             client, self.node, self._describe, partial(self._nodes.by_name.get, self.node)
         )
         self._rollout.on_running = self._presence.on_change
-        # Route the keys to the parts by prefix. These three get their keys through the order log, which
+        # Route the keys to the parts by prefix. These three get their keys through the mutation log, which
         # replaces a value that a restored etcd has set back. The parts in `followed` get theirs directly.
-        order_log.readers = {
+        mutation_log.readers = {
             OVERRIDES: self._overrides,
             MAINTENANCE: self._lock,
             CONFIGURATION: self._rollout,
@@ -122,23 +122,25 @@ class Membership:
         writers = (
             self._presence.run,
             self._known_nodes.run,
-            order_log.run,
-            partial(self._lock.run, order_log),
-            partial(self._overrides.run, order_log),
+            mutation_log.run,
+            partial(self._lock.run, mutation_log),
+            partial(self._overrides.run, mutation_log),
             partial(self._registrations.follow, client),
         )
-        self._follower = Follower(client, order_log, followed, self._position, self._on_read, writers)
+        self._follower = Follower(client, mutation_log, followed, self._position, self._on_read, writers)
         self._tasks: list[asyncio.Task[None]] = []
         self._is_configured = False
 
     async def start(self, timeout: float) -> None:
         """Return when the state of the cluster is applied, or after the timeout."""
-        for part in (self._position, self._order_log, self._registrations, self._rollout.local):
+        for part in (self._position, self._mutation_log, self._registrations, self._rollout.local):
             await part.load()
         # Apply the saved values first, in case etcd does not answer. Each of these parts has a single key,
         # whose name below its prefix is "".
         for name in (MAINTENANCE, CONFIGURATION):
-            await self._order_log.readers[name].update({"": self._order_log.item(name)}, is_complete=False)
+            await self._mutation_log.readers[name].update(
+                {"": self._mutation_log.item(name)}, is_complete=False
+            )
         self._tasks = [start_loop(self._follower.run, "cluster")]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
@@ -178,16 +180,16 @@ class Membership:
 
     async def _on_read(self, snapshot: Snapshot) -> None:
         """Prepare for a snapshot of all keys, which may come from a restored backup."""
-        is_older = self._position.is_outdated(snapshot)
-        if is_older:
+        is_restored_backup = self._position.is_outdated(snapshot)
+        if is_restored_backup:
             log.event(
                 f"Cluster: etcd is older than the state of this node (revision {snapshot.revision}, "
                 f"not {self._position.revision}), restoring what it has lost"
             )
-            self._overrides.remember(self._order_log, snapshot.items, self._position.seen_at)
+            self._overrides.remember(self._mutation_log, snapshot.items, self._position.seen_at)
         # The registrations replay the changes since this revision. After a restore, the old revision means
         # nothing, and 0 prevents the replay.
-        self._registrations.on_read(0 if is_older else self._position.revision)
+        self._registrations.on_read(0 if is_restored_backup else self._position.revision)
 
     def _on_nodes_change(self) -> None:
         self._rollout.changed.set()
@@ -212,10 +214,10 @@ class Membership:
         elif self._presence.is_full:
             what = "etcd is full: it takes no override, version or registration"
             yield Problem("etcd_full", what, where, "database space exceeded", FULL_REMEDY)
-        if self._upgrade_waits:
+        if self._upgrade_blocker:
             what = "an upgrade waits for another node"
             remedy = "the upgrade continues when that node is back in service"
-            yield Problem("upgrade_waiting", what, where, self._upgrade_waits, remedy)
+            yield Problem("upgrade_waiting", what, where, self._upgrade_blocker, remedy)
         yield from self._rollout.problems()
         yield from self._registrations.problems()
 
@@ -226,7 +228,7 @@ class Membership:
             self._lock,
             self._rollout,
             self._registrations,
-            self._order_log,
+            self._mutation_log,
         )
         for part in parts:
             yield from part.keys.problems(self._client.prefix)
@@ -259,10 +261,10 @@ class Membership:
 
     async def put_overrides(self, overrides: Iterable[Override]) -> None:
         """Apply overrides on all nodes. Returns when this one has applied them."""
-        await _answered(self._overrides.put(self._order_log, overrides), LOCAL_HINT)
+        await _with_api_errors(self._overrides.put(self._mutation_log, overrides), LOCAL_HINT)
 
     async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
-        await _answered(self._overrides.delete(self._order_log, keys, by, reason), LOCAL_HINT)
+        await _with_api_errors(self._overrides.delete(self._mutation_log, keys, by, reason), LOCAL_HINT)
 
     def drain_blocker(self, drain: str) -> str:
         """Return why the other nodes may still have connections to a draining real server, or "".
@@ -305,7 +307,7 @@ class Membership:
         now = time.time()
         expires_at = round(now + seconds, 3) if seconds else 0.0
         outage = Outage(self.node, action, by, reason, round(now, 3), expires_at)
-        await self._lock.acquire(self._order_log, outage, force=force)
+        await self._lock.acquire(self._mutation_log, outage, force=force)
 
     async def wait_turn(self) -> None:
         """Take the maintenance lock for an upgrade as soon as no other node has it.
@@ -320,11 +322,11 @@ class Membership:
             except ApiError as error:
                 if error.code != NODE_OUT:
                     break
-                if not self._upgrade_waits:
+                if not self._upgrade_blocker:
                     log.info(f"Upgrade waits: {error.message}")
-                self._upgrade_waits = error.message
+                self._upgrade_blocker = error.message
             await asyncio.sleep(POLL_INTERVAL)
-        self._upgrade_waits = ""
+        self._upgrade_blocker = ""
 
     async def give_up_turn(self) -> None:
         """Release the lock of an upgrade that is refused after all."""
@@ -334,15 +336,15 @@ class Membership:
 
     async def end_outage(self) -> None:
         """Release the maintenance lock, if this node has it."""
-        await self._lock.release(self._order_log)
+        await self._lock.release(self._mutation_log)
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Mapping[str, Any]:
         """Publish the `config_file` of this node for all nodes."""
-        return (await _answered(self._rollout.publisher.publish(request, by))).as_json()
+        return (await _with_api_errors(self._rollout.publisher.publish(request, by))).as_json()
 
     async def undo(self, reason: str, by: str) -> Mapping[str, Any]:
         hint = "`keepalive-ctl config rollback` takes one node back without etcd"
-        return (await _answered(self._rollout.publisher.undo(reason, by), hint)).as_json()
+        return (await _with_api_errors(self._rollout.publisher.undo(reason, by), hint)).as_json()
 
     async def preview(self, number: int) -> dict[str, Any]:
         return await self._configuration.preview_text(self.block.config_file, await self.content(number))
@@ -352,21 +354,21 @@ class Membership:
         # Release the lock before the node is forgotten. If the release fails, the node is still listed, so
         # the command can be repeated.
         if name not in self._nodes.by_name:
-            await _answered(self._lock.release_for(name, self._order_log))
-        await _answered(self._known_nodes.forget(name))
+            await _with_api_errors(self._lock.release_for(name, self._mutation_log))
+        await _with_api_errors(self._known_nodes.forget(name))
 
     async def versions(self) -> list[Mapping[str, Any]]:
-        return [version.as_json() for version in await _answered(self._versions.all())]
+        return [version.as_json() for version in await _with_api_errors(self._versions.all())]
 
     async def content(self, number: int) -> bytes:
         """Return the file of a version."""
-        content = await _answered(self._versions.content(number))
+        content = await _with_api_errors(self._versions.content(number))
         if content is None:
             raise not_found("version", str(number))
         return content
 
 
-async def _answered(request: Awaitable[T], hint: str = "") -> T:
+async def _with_api_errors(request: Awaitable[T], hint: str = "") -> T:
     """Return the result. Raises ApiError if etcd does not answer."""
     try:
         return await request

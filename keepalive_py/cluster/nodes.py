@@ -59,7 +59,8 @@ class NodeDescription:
         # connections left on this node.
         self.completed_drains: Callable[[], list[str]] = list
         self._servers_digest = ""
-        self._digest_is_for = ""  # the digest of the configuration for which `_servers_digest` was computed
+        # The digest of the configuration for which `_servers_digest` was computed.
+        self._digested_configuration = ""
 
     async def describe(self) -> Json:
         configuration = self._configuration.reload_state()
@@ -84,7 +85,7 @@ class NodeDescription:
             "refused": bool(configuration.refusal),
             "addresses": self._addresses_in(AddressState.SERVING),
             "standby": self._addresses_in(AddressState.STANDBY, AddressState.LAST_RESORT),
-            "unconfirmed": sorted({str(held.address) for held in self._addresses() if held.is_unconfirmed}),
+            "unconfirmed": sorted({str(vip.address) for vip in self._addresses() if vip.is_unconfirmed}),
             ADDRESS_FIELD: self._replication_address(),
             "servers": total,
             "pool": await self._pool_digest(configuration.digest),
@@ -97,21 +98,21 @@ class NodeDescription:
         }
 
     def _addresses_in(self, *states: AddressState) -> list[str]:
-        return sorted({str(held.address) for held in self._addresses() if held.state in states})
+        return sorted({str(vip.address) for vip in self._addresses() if vip.state in states})
 
     async def _pool_digest(self, configuration: str) -> str:
         """Return a hash of the names of all real servers, cached by the digest of the `configuration`.
 
         `disagreements` compares only nodes with the same hash.
         """
-        if self._digest_is_for != configuration:
+        if self._digested_configuration != configuration:
             digest = blake2b(digest_size=8)
             time_slice = TimeSlice()
             for service in list(self._services()):
                 names = [str(server.rs.endpoint) for server in service.servers]
                 digest.update(encode_text(f"{vs_name(service.vs)} {' '.join(sorted(names))}\n"))
                 await time_slice.checkpoint()
-            self._digest_is_for = configuration
+            self._digested_configuration = configuration
             self._servers_digest = digest.hexdigest()
         return self._servers_digest
 

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys, find_mistakes
-from keepalive_py.cluster.order_log import COVERED, DELETED_BY, Change, OrderLog
+from keepalive_py.cluster.mutation_log import COVERED, DELETED_BY, Change, MutationLog
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.resources.overrides import ACTION, KEEP_OTHERS, REASON, WEIGHT
@@ -97,7 +97,7 @@ class ClusterOverrides:
             values = dict.fromkeys(present.by_key, Value())
         for name, item in items.items():
             value = self.keys.read(name, item.value) or Value()
-            self._note_expiry(name, value)
+            self._schedule_rewrite(name, value)
             if name in self.keys.unreadable:
                 values.pop(key_of(name), None)
             else:
@@ -113,13 +113,13 @@ class ClusterOverrides:
             if changed:
                 await self._table.change(changed, author)
 
-    def _note_expiry(self, name: str, value: Value) -> None:
+    def _schedule_rewrite(self, name: str, value: Value) -> None:
         self._rewrite_at.pop(name, None)
         if len(value.overrides) > 1 and value.overrides[0].expires_at:
             self._rewrite_at[name] = value.overrides[0].expires_at
             self._changed.set()
 
-    async def run(self, order_log: OrderLog) -> None:
+    async def run(self, mutation_log: MutationLog) -> None:
         """Rewrite each key whose prevailing override has expired, so that the next one moves to the top.
 
         This release would find the next override in `covered`, but earlier releases read only the top level.
@@ -130,7 +130,7 @@ class ClusterOverrides:
                 due = [name for name, at in self._rewrite_at.items() if at <= time.time()]
                 try:
                     for name in due:
-                        await order_log.change(OVERRIDES + name, partial(_without_expired, name))
+                        await mutation_log.change(OVERRIDES + name, partial(_remove_expired, name))
                 except EtcdError as error:
                     await failures.wait_after("an override", error)
                     continue
@@ -140,28 +140,28 @@ class ClusterOverrides:
                 else:
                     await self._changed.wait()
 
-    def remember(self, order_log: OrderLog, restored: Mapping[str, Item], seen_at: float) -> None:
-        """After a restore of etcd, tell `order_log` of the overrides and deletions that have no record.
+    def remember(self, mutation_log: MutationLog, restored: Mapping[str, Item], seen_at: float) -> None:
+        """After a restore of etcd, tell `mutation_log` of the overrides and deletions that have no record.
 
         `restored` are all keys of etcd, and `seen_at` is when this node last followed it.
         """
         for key in self._table.overrides.by_key:
             shared = [override for override in self._table.overrides.all_of(key) if override.cluster]
             if shared:
-                order_log.remember(OVERRIDES + name_of(key), format_value(shared))
+                mutation_log.remember(OVERRIDES + name_of(key), format_value(shared))
         for name in restored:
             if name.startswith(OVERRIDES):
-                order_log.remember_end(name, restored, seen_at)
+                mutation_log.remember_deletion(name, restored, seen_at)
 
-    async def put(self, order_log: OrderLog, overrides: Iterable[Override]) -> None:
+    async def put(self, mutation_log: MutationLog, overrides: Iterable[Override]) -> None:
         """Raises EtcdError."""
         for override in overrides:
-            await order_log.change(OVERRIDES + name_of(override.key), partial(_with, override))
+            await mutation_log.change(OVERRIDES + name_of(override.key), partial(_add_override, override))
 
-    async def delete(self, order_log: OrderLog, keys: Iterable[Key], by: str, reason: str) -> None:
+    async def delete(self, mutation_log: MutationLog, keys: Iterable[Key], by: str, reason: str) -> None:
         """End the overrides with this reason. Raises EtcdError."""
         for name in map(name_of, keys):
-            await order_log.change(OVERRIDES + name, partial(_without_reason, name, reason, by))
+            await mutation_log.change(OVERRIDES + name, partial(_remove_by_reason, name, reason, by))
 
 
 def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Override]:
@@ -171,11 +171,11 @@ def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Over
     """
     new = [override for override in shared if override not in present]
     local = [override for override in present if not override.cluster]
-    kept = [old for old in local if not any(override.replaces(old) for override in new)]
-    return [*shared, *kept]
+    remaining = [old for old in local if not any(override.replaces(old) for override in new)]
+    return [*shared, *remaining]
 
 
-def _read(name: str, text: str | None) -> Value:
+def _parse_or_empty(name: str, text: str | None) -> Value:
     """Return the overrides in a key. An unreadable value counts as empty, so a command replaces it."""
     with contextlib.suppress(Unreadable):
         if text:
@@ -183,20 +183,20 @@ def _read(name: str, text: str | None) -> Value:
     return Value()
 
 
-def _with(new: Override, text: str | None) -> Change:
+def _add_override(new: Override, text: str | None) -> Change:
     """Return the change that adds an override to the value `text`."""
-    present = _read(name_of(new.key), text).active()
+    present = _parse_or_empty(name_of(new.key), text).active()
     return Change(format_value(with_override(present, new)), new.created_at)
 
 
-def _without_reason(name: str, reason: str, by: str, text: str | None) -> Change:
+def _remove_by_reason(name: str, reason: str, by: str, text: str | None) -> Change:
     """Return the change that removes the overrides with this reason from the value `text`."""
-    kept = [override for override in _read(name, text).active() if override.reason != reason]
-    return Change(format_value(kept, by) if kept else None, round(time.time(), 3), by)
+    remaining = [override for override in _parse_or_empty(name, text).active() if override.reason != reason]
+    return Change(format_value(remaining, by) if remaining else None, round(time.time(), 3), by)
 
 
-def _without_expired(name: str, text: str | None) -> Change | None:
-    value = _read(name, text)
+def _remove_expired(name: str, text: str | None) -> Change | None:
+    value = _parse_or_empty(name, text)
     active = value.active()
     if len(active) == len(value.overrides):
         return None  # another node was quicker
@@ -284,13 +284,17 @@ def lint_value(name: str, value: Json) -> Iterator[str]:
 def _is_canonical(key: Key) -> bool:
     """Return whether a key has the exact spelling that `Overrides.of` looks up. Others match no server."""
     service, server = key
-    spelled = SERVICE.fullmatch(service)
+    service_match = SERVICE.fullmatch(service)
     try:
         packed, port = parse_end(server)
         address = ip_address(packed)
-        if spelled and spelled["address"] and str(ip_address(spelled["address"])) != spelled["address"]:
+        if (
+            service_match
+            and service_match["address"]
+            and str(ip_address(service_match["address"])) != service_match["address"]
+        ):
             return False
     except ValueError:
         return False
-    is_service_canonical = bool(spelled) or not service
+    is_service_canonical = bool(service_match) or not service
     return server in (str(address), str(Endpoint(address, port))) and is_service_canonical

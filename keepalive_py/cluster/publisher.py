@@ -21,7 +21,7 @@ from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.decisions.turns import Version
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.local_version import LocalVersion
-from keepalive_py.cluster.order_log import Change, OrderLog
+from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import Trials
 from keepalive_py.cluster.versions import Versions, digest_of, pack
@@ -39,30 +39,30 @@ SEE_HISTORY: Final = "see `keepalive-ctl cluster config history`"
 class Publisher:
     """Writes new versions to etcd. Methods raise ApiError, EtcdError, OSError.
 
-    `numbers` returns the numbers of the versions that the nodes run.
+    `running_numbers` returns the numbers of the versions that the nodes run.
     """
 
     def __init__(
         self,
         path: str,
         node: str,
-        order_log: OrderLog,
+        mutation_log: MutationLog,
         keys: Keys[Version],
         versions: Versions,
         trials: Trials,
         switch: FileSwitch,
         local: LocalVersion,
-        numbers: Callable[[], list[int]],
+        running_numbers: Callable[[], list[int]],
     ) -> None:
         self._path = path
         self._node = node
-        self._order_log = order_log
+        self._mutation_log = mutation_log
         self._keys = keys
         self._versions = versions
         self._trials = trials
         self._switch = switch
         self._local = local
-        self._numbers = numbers
+        self._running_numbers = running_numbers
         self._publishing = asyncio.Lock()
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Version:
@@ -83,30 +83,30 @@ class Publisher:
             replaced_edit = self._local.edit
             content = await self._requested_content(number)
             draft = self._draft(content, by, request["reason"], at_once=request["at_once"])
-            is_checked = not number and not is_forced
-            if is_checked:
+            checks_base = not number and not is_forced
+            if checks_base:
                 self._refuse_replaced_edit(draft, base)
             if not number:
                 await self._refuse_invalid_file()
             same_text = []
             if number or request.get("accept"):
-                same_text = await self._with_text_of(draft)
+                same_text = await self._versions_with_same_text(draft)
             if request.get("accept"):  # accept the effects for which this text has failed before
                 effects = next((earlier.effects for earlier in same_text if earlier.effects), "")
                 draft = replace(draft, accepted=effects)
             is_forced_rollback = is_forced and any(earlier.is_complete for earlier in same_text)
 
-            def follow(newest: Version | None) -> Version:
-                if is_checked and newest is not None and not turns.is_based_on(newest, base):
-                    raise _outdated(newest, base)
-                version = turns.following(newest, self._numbers(), draft)
-                is_rollback = number and (is_forced_rollback or _has_just_run(draft, newest))
+            def derive_version(newest: Version | None) -> Version:
+                if checks_base and newest is not None and not turns.is_based_on(newest, base):
+                    raise _outdated_base_error(newest, base)
+                version = turns.next_version(newest, self._running_numbers(), draft)
+                is_rollback = number and (is_forced_rollback or _is_recent_good_text(draft, newest))
                 if not is_rollback:
                     return version
                 replaced = newest.number if newest is not None and newest.is_complete else 0
                 return replace(turns.as_rollback(version), replaces=replaced)
 
-            version = await self._write(draft, content, follow)
+            version = await self._write(draft, content, derive_version)
             # `local.edit` is the copy of an edit that a version has overwritten, and is shown as a problem.
             # This publication ends the problem, unless another operator's edit was overwritten meanwhile.
             if replaced_edit and self._local.edit == replaced_edit:
@@ -129,7 +129,7 @@ class Publisher:
             title = f"back to version {good.number}"
             draft = self._draft(content, by, f"{title}: {reason}" if reason else title, at_once=True)
 
-            def follow(newest: Version | None) -> Version:
+            def derive_version(newest: Version | None) -> Version:
                 if (
                     newest is not None
                     and newest.identity != undone.identity
@@ -138,9 +138,9 @@ class Publisher:
                     raise ApiError(
                         409, "changed", f"version {newest.number} was published meanwhile", SEE_HISTORY
                     )
-                return turns.as_rollback(turns.following(newest, self._numbers(), draft))
+                return turns.as_rollback(turns.next_version(newest, self._running_numbers(), draft))
 
-            return await self._write(draft, content, follow)
+            return await self._write(draft, content, derive_version)
 
     def _require_file(self) -> None:
         if not self._path:
@@ -149,13 +149,13 @@ class Publisher:
     def _draft(self, content: bytes, by: str, reason: str, *, at_once: bool) -> Version:
         return Version(0, by, reason, round(time.time(), 3), self._node, at_once, digest=digest_of(content))
 
-    async def _with_text_of(self, draft: Version) -> list[Version]:
+    async def _versions_with_same_text(self, draft: Version) -> list[Version]:
         return [version for version in await self._versions.all() if version.digest == draft.digest]
 
     async def _write(
-        self, draft: Version, content: bytes, follow: Callable[[Version | None], Version]
+        self, draft: Version, content: bytes, derive_version: Callable[[Version | None], Version]
     ) -> Version:
-        """Publish the version that `follow` derives from the newest one, and return it.
+        """Publish the version that `derive_version` derives from the newest one, and return it.
 
         If the nodes are already taking the same text, return that version instead.
         """
@@ -170,16 +170,16 @@ class Publisher:
                 raise ApiError(
                     409, "unreadable", f"the newest version is {error}", "see `keepalive-ctl status`"
                 )
-            if newest is not None and _is_repeated(draft, newest):
+            if newest is not None and _is_already_published(draft, newest):
                 version = newest
                 return None
-            version = follow(newest)
+            version = derive_version(newest)
             writes = self._versions.writes(version, packed)
             # A rollback that interrupts a rollout records the interrupted version as failed in the history.
             if (
                 newest is not None
                 and version.is_rollback
-                and _is_under_way(newest)
+                and _is_rolling_out(newest)
                 and not newest.is_rollback
             ):
                 writes += self._versions.writes(newest.with_failure(self._node, f"{draft.by} has stopped it"))
@@ -187,9 +187,9 @@ class Publisher:
 
         # Keep the text on this node before it is published, because after a restore of etcd this node may
         # have the only copy.
-        self._local.offered = draft.digest
+        self._local.published_digest = draft.digest
         await self._local.save(content)
-        await self._order_log.change(CONFIGURATION, choose)
+        await self._mutation_log.change(CONFIGURATION, choose)
         return version
 
     async def _requested_content(self, number: int | None) -> bytes:
@@ -219,7 +219,7 @@ class Publisher:
             )
 
 
-def _is_repeated(draft: Version, newest: Version) -> bool:
+def _is_already_published(draft: Version, newest: Version) -> bool:
     """Return whether `newest` already is this publication, so that a retry is idempotent.
 
     It is either this very draft, or the same text from the same node while the nodes are still taking it.
@@ -227,10 +227,10 @@ def _is_repeated(draft: Version, newest: Version) -> bool:
     if (draft.node, draft.created_at) == (newest.node, newest.created_at):
         return True
     is_same = (draft.digest, draft.node, draft.at_once) == (newest.digest, newest.node, newest.at_once)
-    return is_same and _is_under_way(newest)
+    return is_same and _is_rolling_out(newest)
 
 
-def _outdated(newest: Version, base: Version | None) -> ApiError:
+def _outdated_base_error(newest: Version, base: Version | None) -> ApiError:
     wanted = turns.target(newest) or newest
     has = f"version {base.number}" if base else "no version"
     return ApiError(
@@ -242,11 +242,11 @@ def _outdated(newest: Version, base: Version | None) -> ApiError:
     )
 
 
-def _is_under_way(version: Version) -> bool:
+def _is_rolling_out(version: Version) -> bool:
     return not version.failure and not version.is_complete
 
 
-def _has_just_run(draft: Version, newest: Version | None) -> bool:
+def _is_recent_good_text(draft: Version, newest: Version | None) -> bool:
     """Return whether the draft has the text of the last good version, or of the good one before it. An older
     text may have become harmful."""
     recent = (turns.last_good(newest), turns.before_rollout(newest)) if newest else ()

@@ -72,8 +72,8 @@ class Registrations:
 
     A server whose key is gone passes through these states, and leaves them if the key returns:
 
-    1. `_missing`: a full read of etcd lacked the key. `_end_missing` waits MISSING_TIME for it.
-    2. `_ended`: the key has expired, or stayed missing. `_settle` decides next.
+    1. `_missing`: a full read of etcd lacked the key. `_expire_missing` waits MISSING_TIME for it.
+    2. `_expired`: the key has expired, or stayed missing. `_remove_or_keep_expired` decides next.
     3. `expiries[pool].kept`: the server stays in its pool without a key, while its checks pass.
 
     At any point, the server is removed at once if the deletion turns out to be a deregistration. `update`
@@ -91,42 +91,43 @@ class Registrations:
         self.expiries: dict[str, ExpiredServers] = {}  # by pool
         self.servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
         self._missing: set[str] = set()  # known before, but not in etcd when it was read
-        self._ended: dict[str, None] = {}  # their leases have run out, in this order; not decided yet
-        # The lease of each deleted key, until `_ask_leases` has learned from etcd whether it is still alive.
-        self._leases: dict[str, str] = {}
+        self._expired: dict[str, None] = {}  # their leases have run out, in this order; not decided yet
+        # The lease of each deleted key, until `_check_leases` has learned from etcd whether it is still
+        # alive.
+        self._unchecked_leases: dict[str, str] = {}
         self._replay_from = 0  # revision of the first change that this node has missed
         self._state = state
         self._offer = offer
         # The pools that the configuration has accepted, and the reason for each pool that it has refused.
-        self._accepted = PoolTexts({}, {})
-        self._refused: dict[str, str] = {}
+        self._accepted_pools = PoolTexts({}, {})
+        self._refused_pools: dict[str, str] = {}
         self._health = health
         self._limit = limit
         self._is_changed = False  # since the last offer
         self._saved_expiries: dict[str, ExpiredServers] = {}
         self._wake = asyncio.Event()
-        self._has_leases = asyncio.Event()
+        self._has_unchecked_leases = asyncio.Event()
 
     async def load(self) -> None:
         """Read the servers that were known before."""
-        self._accepted = await asyncio.to_thread(read_pools, self._state)
-        self.servers = await asyncio.to_thread(servers_of, self._accepted)
+        self._accepted_pools = await asyncio.to_thread(read_pools, self._state)
+        self.servers = await asyncio.to_thread(servers_of, self._accepted_pools)
         self._saved_expiries = await asyncio.to_thread(read_expiries, self._state)
         for pool, expiries in self._saved_expiries.items():
             # `kept` has the time since which a server's checks fail. The checks have not run for a while, so
             # that time is reset to None.
             kept = {name: None for name in expiries.kept if name in self.servers}
             self.expiries[pool] = ExpiredServers(kept, expiries.removed)
-        await asyncio.to_thread(write_texts, self._state, self._accepted)  # other programs read them
+        await asyncio.to_thread(write_texts, self._state, self._accepted_pools)  # other programs read them
 
     def on_configured(self) -> None:
         """Offer refused pools again: they may fit now."""
-        if self._refused:
+        if self._refused_pools:
             self._is_changed = True
             self._wake.set()
 
     def problems(self) -> Iterator[Problem]:
-        for pool, why in self._refused.items():
+        for pool, why in self._refused_pools.items():
             what = "the configuration does not accept the registered servers: the pool stays as it is"
             yield Problem(
                 "pool_refused", what, f"pool {pool}", why, "deregister the server that does not fit"
@@ -156,20 +157,20 @@ class Registrations:
         time_slice = TimeSlice()
         if is_complete:
             self.keys.clear()
-            self._leases.clear()
+            self._unchecked_leases.clear()
         for name, item in items.items():
-            self._apply(name, item)
+            self._apply_key(name, item)
             await time_slice.checkpoint()
         if is_complete:
             self._missing = set()
             for name in list(self.servers):
-                if name not in items and name not in self._ended:
+                if name not in items and name not in self._expired:
                     self._missing.add(name)
                 await time_slice.checkpoint()
-        if self._is_changed or self._ended or self.expiries != self._saved_expiries:
+        if self._is_changed or self._expired or self.expiries != self._saved_expiries:
             self._wake.set()
 
-    def _apply(self, name: str, item: Item) -> None:
+    def _apply_key(self, name: str, item: Item) -> None:
         """Apply the change of one key. An unreadable value leaves the server as it is."""
         text = self.keys.read(name, item.value)
         if text == "" or is_deregistration(item):  # "": the value says that it is deregistered
@@ -180,10 +181,10 @@ class Registrations:
                 self.servers[name] = text
                 self._is_changed = True
         elif name in self.servers:
-            self._ended[name] = None
+            self._expired[name] = None
             if item.previous is not None:
-                self._leases[name] = item.previous.lease
-                self._has_leases.set()
+                self._unchecked_leases[name] = item.previous.lease
+                self._has_unchecked_leases.set()
 
     def _remove(self, name: str) -> None:
         self._forget_expiry(name)
@@ -193,8 +194,8 @@ class Registrations:
 
     def _forget_expiry(self, name: str) -> None:
         self._missing.discard(name)
-        self._ended.pop(name, None)
-        self._leases.pop(name, None)
+        self._expired.pop(name, None)
+        self._unchecked_leases.pop(name, None)
         pool = pool_of(name)
         if pool in self.expiries:
             self.expiries[pool] = self.expiries[pool].without(name)
@@ -202,26 +203,26 @@ class Registrations:
     async def follow(self, client: EtcdClient) -> None:
         """Find out why keys are gone, while this node follows etcd."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._end_missing(client))
+            group.create_task(self._expire_missing(client))
             while True:
-                self._has_leases.clear()
-                await self._ask_leases(client)
-                await self._has_leases.wait()
+                self._has_unchecked_leases.clear()
+                await self._check_leases(client)
+                await self._has_unchecked_leases.wait()
 
-    async def _ask_leases(self, client: EtcdClient) -> None:
+    async def _check_leases(self, client: EtcdClient) -> None:
         """Remove the servers whose key was deleted while its lease is alive: that was done on purpose."""
-        for name, lease in list(self._leases.items()):
+        for name, lease in list(self._unchecked_leases.items()):
             is_alive = await client.has_lease(lease)
             # If both the lease and the key exist, etcd was restored meanwhile, and nobody has deregistered
             # the server.
             is_alive = is_alive and (await client.get(SERVERS + name)).value is None
             # Ignore the answer if the key has changed during these requests.
-            if self._leases.get(name) == lease:
-                del self._leases[name]
+            if self._unchecked_leases.get(name) == lease:
+                del self._unchecked_leases[name]
                 if is_alive:
                     self._remove(name)
 
-    async def _end_missing(self, client: EtcdClient) -> None:
+    async def _expire_missing(self, client: EtcdClient) -> None:
         """Handle the servers whose keys vanished while this node did not follow etcd.
 
         Replay the missed changes to find the deregistered servers. The others count as expired unless they
@@ -239,7 +240,7 @@ class Registrations:
             if name in self._missing and is_deregistration(item):
                 self._remove(name)
         await asyncio.sleep(MISSING_TIME)
-        self._ended.update(dict.fromkeys(sorted(self._missing)))
+        self._expired.update(dict.fromkeys(sorted(self._missing)))
         self._missing = set()
         self._wake.set()
 
@@ -249,7 +250,7 @@ class Registrations:
         """Decide about servers without a key, and write the files after changes."""
         while True:
             with log.attempt("the registered servers"):
-                self._settle()
+                self._remove_or_keep_expired()
                 await self._save()
             is_keeping = any(expiries.kept for expiries in self.expiries.values())
             interval = max(REVIEW_INTERVAL, len(self.servers) / REVIEW_RATE)
@@ -259,13 +260,13 @@ class Registrations:
                 await asyncio.sleep(GATHER_TIME)
             self._wake.clear()
 
-    def _settle(self) -> None:
+    def _remove_or_keep_expired(self) -> None:
         """Decide for each server without a lease whether it is removed, or kept while its checks pass."""
         names: list[str] = []
         for expiries in self.expiries.values():
             names += expiries.kept
-        names += self._ended
-        self._ended = {}
+        names += self._expired
+        self._expired = {}
         if not names:
             return
         endpoints = {name: parse_server(endpoint_of(name)) for name in names}
@@ -302,24 +303,24 @@ class Registrations:
             await asyncio.to_thread(write_expiries, self._state, expiries)
             self._saved_expiries = expiries
         if servers is not None and self._state:
-            await self._apply_pools(await asyncio.to_thread(texts_of, servers, self._accepted.files))
+            await self._apply_pools(await asyncio.to_thread(texts_of, servers, self._accepted_pools.files))
 
     async def _apply_pools(self, wanted: PoolTexts) -> None:
         refused = await self._offer(wanted)
-        before = self._accepted
-        for pool, why in refused.items() - self._refused.items():
+        before = self._accepted_pools
+        for pool, why in refused.items() - self._refused_pools.items():
             log.condition(
                 "pool_refused",
                 f"Cluster: pool {pool} stays as it is: {why}",
                 kind="pool_refused",
                 is_error=True,
             )
-        self._refused = refused
-        self._accepted = PoolTexts(
+        self._refused_pools = refused
+        self._accepted_pools = PoolTexts(
             merged(wanted.files, before.files, refused), merged(wanted.values, before.values, refused)
         )
-        if self._accepted != before:
-            await asyncio.to_thread(write_pools, self._state, self._accepted)
+        if self._accepted_pools != before:
+            await asyncio.to_thread(write_pools, self._state, self._accepted_pools)
             log.info(f"Cluster: {len(self.servers)} real servers are registered")
 
 

@@ -20,8 +20,8 @@ from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Versi
 from keepalive_py.cluster.etcd import ABSENT, EtcdError, Item
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.local_version import FILE, LocalVersion
+from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.nodes import Nodes
-from keepalive_py.cluster.order_log import Change, OrderLog
 from keepalive_py.cluster.publisher import CONFIGURATION, VALUE, Publisher, encode_version
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import Stage, Trials
@@ -45,7 +45,7 @@ class Rollout:
         self,
         block: Cluster,
         node: str,
-        order_log: OrderLog,
+        mutation_log: MutationLog,
         versions: Versions,
         nodes: Nodes,
         switch: FileSwitch,
@@ -58,7 +58,7 @@ class Rollout:
         self.on_running: Callable[[], None] = lambda: None  # this node runs another version
         self._block = block
         self._node = node
-        self._order_log = order_log
+        self._mutation_log = mutation_log
         self._versions = versions
         self._nodes = nodes
         self._switch = switch
@@ -66,27 +66,28 @@ class Rollout:
         self.publisher = Publisher(
             block.config_file,
             node,
-            order_log,
+            mutation_log,
             self.keys,
             versions,
             self._trials,
             switch,
             self.local,
-            self._numbers,
+            self._running_numbers,
         )
-        # Whether `_check_history` has run for the present newest version.
-        self._is_history_checked = False
+        # Whether `_repair_history` has run for the present newest version.
+        self._is_history_repaired = False
         self._blocker = ""  # why the last step failed
-        # The cached result of `_differs`, and the digests of the version and configuration that it is for.
-        self._is_different = False
-        self._compared = ("", "")
+        # The cached result of `_runs_other_text`, and the digests of the version and configuration that it is
+        # for.
+        self._cached_runs_other_text = False
+        self._compared_digests = ("", "")
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         """Apply a change of the key CONFIGURATION, whose name below that prefix is empty."""
         if "" in items or is_complete:
             self.newest = self.keys.read("", items.get("", ABSENT).value)
             self.local.newest = self.newest
-            self._is_history_checked = False
+            self._is_history_repaired = False
             # A rollback should not wait for the end of a trial.
             if self.newest is not None and self.newest.is_rollback and self._is_trying_another(self.newest):
                 self._trials.stop()
@@ -108,18 +109,18 @@ class Rollout:
             return {"version_running": None}
         progress = self._progress()
         trial = self.local.trial
-        remarks = list(self._trials.remarks)
-        differs = None if trial is not None else await self._differs()
+        notes = list(self._trials.notes)
+        differs = None if trial is not None else await self._runs_other_text()
         return {
             "version_running": progress.running.number,
             "version_created_at": progress.running.created_at,
             "version_failed": list(progress.failed) if self.local.failed else None,
             "version_on_trial": trial.version.number if trial is not None else None,
             "version_differs": differs,
-            "version_remarks": remarks,
+            "version_remarks": notes,
         }
 
-    async def _differs(self) -> bool | None:
+    async def _runs_other_text(self) -> bool | None:
         """Return whether the daemon runs another text than that of the version that this node has taken.
 
         A local reload or rollback causes that. Returns None if the node has taken no version, or cannot
@@ -130,16 +131,18 @@ class Rollout:
             return None
         configuration = self._switch.configuration
         digests = (running.digest, configuration.reload_state().digest)
-        if digests != self._compared:
+        if digests != self._compared_digests:
             content = await self.local.text(running.digest)
             if content is None:
                 return None
             try:
-                self._is_different = not await configuration.runs_text(self._block.config_file, content)
+                self._cached_runs_other_text = not await configuration.runs_text(
+                    self._block.config_file, content
+                )
             except OSError:
                 return None
-            self._compared = digests
-        return self._is_different
+            self._compared_digests = digests
+        return self._cached_runs_other_text
 
     def problems(self) -> Iterator[Problem]:
         path = self._block.config_file
@@ -197,32 +200,32 @@ class Rollout:
         nodes = self._nodes.progress()
         if self._node not in nodes:
             return
-        if not self._is_history_checked:
-            await self._check_history(newest)
+        if not self._is_history_repaired:
+            await self._repair_history(newest)
         await self._trials.drop_unless(turns.target(newest))
         await self._note_completion(newest)
         # After a restore of etcd, a failed version may not know of the good version that this node runs.
-        good = turns.unnamed_good(newest, self.local.running)
+        good = turns.forgotten_good_version(newest, self.local.running)
         if good:
-            await self._go_back(newest, good)
+            await self._publish_rollback(newest, good)
             return
         # This node's own progress is newer than its entry in etcd.
         step = turns.next_step(self._node, newest, {**nodes, self._node: self._progress()})
         wanted = turns.target(newest)
         failed = self.local.failed
-        if step is Step.TAKE and wanted is not None:
+        if step is Step.APPLY and wanted is not None:
             content = await self._content(wanted)
             if self.newest is not newest:  # it has changed during the request
                 return
             await self._trials.run(wanted, content, self._origin_of(wanted, newest))
             self.on_running()
             self.changed.set()
-        elif step is Step.REPORT and failed is not None:
-            await self._mark(newest, newest.with_failure(self._node, failed.failure, failed.effects))
-        elif step is Step.COMPLETE:
-            await self._mark(newest, replace(newest, is_complete=True))
-        elif step is Step.GO_BACK and wanted is not None:
-            await self._go_back(newest, wanted)
+        elif step is Step.MARK_FAILED and failed is not None:
+            await self._mark_newest(newest, newest.with_failure(self._node, failed.failure, failed.effects))
+        elif step is Step.MARK_COMPLETE:
+            await self._mark_newest(newest, replace(newest, is_complete=True))
+        elif step is Step.ROLL_BACK and wanted is not None:
+            await self._publish_rollback(newest, wanted)
 
     def _origin_of(self, wanted: Version, newest: Version) -> VersionOrigin:
         """Return whether a version is new, accepted or a rollback for this node. Only a new one gets a trial.
@@ -245,7 +248,7 @@ class Rollout:
             self.local.running = replace(running, is_complete=True)
             await self.local.save()
 
-    async def _check_history(self, newest: Version) -> None:
+    async def _repair_history(self, newest: Version) -> None:
         """Repair the stored texts of versions, in both directions.
 
         - An earlier release saved no text of the running version on this node, so fetch that text from etcd.
@@ -266,12 +269,12 @@ class Rollout:
                 continue
             content = await self.local.text(version.digest)
             if content is not None and await self._versions.content(version.number) != content:
-                condition = await self._order_log.condition(
+                condition = await self._mutation_log.condition(
                     CONFIGURATION, lambda text: self.keys.read("", text) == newest
                 )
                 await self._versions.restore(version, content, condition)
         # If the newest version has changed meanwhile, the check has to run again.
-        self._is_history_checked = self.newest is newest
+        self._is_history_repaired = self.newest is newest
 
     async def _content(self, version: Version) -> bytes:
         content = await self.local.text(version.digest)
@@ -281,17 +284,19 @@ class Rollout:
             raise EtcdError(f"etcd has no file of version {version.number}")
         return content
 
-    async def _mark(self, version: Version, marked: Version) -> None:
+    async def _mark_newest(self, version: Version, marked: Version) -> None:
         """Replace the newest version by the same one that is marked as failed or complete."""
-        await self._replace(version, Change(encode_version(marked), also=self._versions.writes(marked)))
+        await self._write_if_still_newest(
+            version, Change(encode_version(marked), also=self._versions.writes(marked))
+        )
 
-    async def _replace(self, version: Version, change: Change) -> None:
+    async def _write_if_still_newest(self, version: Version, change: Change) -> None:
         """Write a change unless the newest version has changed meanwhile."""
-        await self._order_log.change(
+        await self._mutation_log.change(
             CONFIGURATION, lambda value: change if self.keys.read("", value) == version else None
         )
 
-    async def _go_back(self, failed: Version, good: Version) -> None:
+    async def _publish_rollback(self, failed: Version, good: Version) -> None:
         """Publish the last good version again. If that rollback fails as well, no further one follows."""
         content = await self._content(good)
         log.event(f"Cluster: all nodes go back from version {failed.number} to {good.number}")
@@ -299,11 +304,13 @@ class Rollout:
         draft = Version(
             0, "the cluster", reason, round(time.time(), 3), self._node, digest=digest_of(content)
         )
-        version = turns.as_rollback(turns.following(good, [failed.number, *self._numbers()], draft))
+        version = turns.as_rollback(
+            turns.next_version(good, [failed.number, *self._running_numbers()], draft)
+        )
         writes = self._versions.writes(version, await pack(content))
-        await self._replace(failed, Change(encode_version(version), also=writes))
+        await self._write_if_still_newest(failed, Change(encode_version(version), also=writes))
 
-    def _numbers(self) -> list[int]:
+    def _running_numbers(self) -> list[int]:
         """Return the numbers of the versions that the nodes run."""
         all_progress = (*self._nodes.progress().values(), self._progress())
         return [progress.running.number for progress in all_progress]

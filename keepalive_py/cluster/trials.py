@@ -45,20 +45,20 @@ class Stage(enum.Enum):
 class Trials:
     """Runs the trials of this node. Methods raise OSError.
 
-    `run` submits a reload, which calls back `_install` to write the file. `_conclude` then waits for the
+    `run` submits a reload, which calls back `_install` to write the file. `_await_result` then waits for the
     result, and puts it into `local.running` or `local.failed`. After a restart, `resume` finishes what was
-    interrupted. `remarks` are notes for the operator who has published the running version.
+    interrupted. `notes` are notes for the operator who has published the running version.
     """
 
     def __init__(self, block: Cluster, node: str, switch: FileSwitch, local: LocalVersion) -> None:
-        self.remarks: list[str] = []
+        self.notes: list[str] = []
         self._node = node
         self._path = block.config_file
         self._settle_time = block.settle_time
         self._switch = switch
         self._local = local
-        # Notes for `remarks`. Each says where a copy of a text is that the version has overwritten.
-        self._copies: list[str] = []
+        # Notes for `notes`. Each says where a copy of a text is that the version has overwritten.
+        self._backup_notes: list[str] = []
 
     @property
     def stage(self) -> Stage:
@@ -86,13 +86,13 @@ class Trials:
         # The version has changed the `cluster` block. So its reload has replaced the previous `Trials`
         # object, and is still running.
         if self.stage is Stage.SUBMITTED:
-            await self._conclude()
+            await self._await_result()
         elif self.stage is Stage.FAILED:
-            await self._end(trial)
+            await self._abandon(trial)
         elif trial.attempts >= MAX_ATTEMPTS:
             failure = f"the daemon ended {trial.attempts} times while it tried this version"
             await self._record_failure(trial, TrialResult(failure))
-            await self._end(trial)
+            await self._abandon(trial)
         else:
             log.event(f"Cluster: the trial of version {trial.version.number} was interrupted, going back")
             await self._restore_file(trial)
@@ -101,7 +101,7 @@ class Trials:
         """Forget an interrupted trial of a version that the cluster does not want any more."""
         trial = self._local.trial
         if trial is not None and (wanted is None or not trial.version.identity.matches(wanted.identity)):
-            await self._end(trial)
+            await self._abandon(trial)
 
     def stop(self) -> None:
         """End the trials of this node, so that a rollback need not wait for them."""
@@ -126,7 +126,7 @@ class Trials:
             self.stop()
         local.trial = trial
         self._switch.submit(request)
-        await self._conclude()
+        await self._await_result()
 
     async def _install(self, trial: Trial, content: bytes) -> bool:
         """Save the text for a rollback and any unpublished edit, and write the version into the file.
@@ -137,42 +137,42 @@ class Trials:
         version = trial.version
         if local.is_closed:
             return False  # an earlier reload has changed the `cluster` block; the new membership takes over
-        present = await asyncio.to_thread(self._switch.read, self._path)
-        previous = await self._running_text(present, content)
+        file_text = await asyncio.to_thread(self._switch.read, self._path)
+        previous = await self._rollback_text(file_text, content)
         # The operator has edited the file on this node and published it, so the file has the new text
         # already. If the trial fails, such a file is left as it is, so that the operator can correct it.
-        is_edit = present == content and previous != content and version.node == self._node
+        is_edit = file_text == content and previous != content and version.node == self._node
         local.trial = replace(
             trial, previous="" if previous is None else digest_of(previous), is_edit=is_edit
         )
         await local.save(content, previous)
-        self._copies = await self._keep_recalled_version(version, present)
-        await self._keep_edit(version, present)
+        self._backup_notes = await self._back_up_failed_version(version, file_text)
+        await self._back_up_unpublished_edit(version, file_text)
         # `exchange` fails if an operator has changed the file since it was read. Save that edit too, and
         # retry.
-        while not await self._switch.exchange(self._path, present, content):
-            present = await asyncio.to_thread(self._switch.read, self._path)
-            await self._keep_edit(version, present)
+        while not await self._switch.exchange(self._path, file_text, content):
+            file_text = await asyncio.to_thread(self._switch.read, self._path)
+            await self._back_up_unpublished_edit(version, file_text)
         self._switch.is_installed = True
         return True
 
-    async def _running_text(self, present: bytes | None, new: bytes) -> bytes | None:
+    async def _rollback_text(self, file_text: bytes | None, new: bytes) -> bytes | None:
         """Return the text to put back into the file if the version fails, or None if there is none.
 
-        `present` is the file's content, and `new` is the version's text. The result is the first that
+        `file_text` is the file's content, and `new` is the version's text. The result is the first that
         applies:
 
-        1. `present`, if the daemon runs it. An operator may have reloaded another text than the running
+        1. `file_text`, if the daemon runs it. An operator may have reloaded another text than the running
            version's.
         2. The saved text of the running version.
-        3. `present`, unless it already is the new text.
+        3. `file_text`, unless it already is the new text.
         """
-        if present is not None and await self._switch.configuration.runs_text(self._path, present):
-            return present
+        if file_text is not None and await self._switch.configuration.runs_text(self._path, file_text):
+            return file_text
         running = self._local.running
         text = await self._local.text(running.digest) if running else None
-        if text is None and present != new:
-            return present
+        if text is None and file_text != new:
+            return file_text
         return text
 
     async def _save_quorum(self, services: Sequence[str]) -> None:
@@ -181,7 +181,7 @@ class Trials:
             self._local.trial = replace(self._local.trial, before=tuple(services))
             await self._local.save()
 
-    async def _conclude(self) -> None:
+    async def _await_result(self) -> None:
         """Wait for the reload and its trial, and save the result."""
         local = self._local
         reload = self._switch.reload
@@ -200,7 +200,7 @@ class Trials:
                 await self._restore_file(trial)
         elif self._switch.is_installed:
             title = "accepted" if reload.request.trial_seconds is None else "not verified"
-            self.remarks = [*self._copies, *(f"{title}: {line}" for line in result.unverified)]
+            self.notes = [*self._backup_notes, *(f"{title}: {line}" for line in result.unverified)]
             local.running = trial.version
             local.failed = None
         local.trial = None
@@ -219,7 +219,7 @@ class Trials:
         )
         await self._local.save()
 
-    async def _end(self, trial: Trial) -> None:
+    async def _abandon(self, trial: Trial) -> None:
         await self._restore_file(trial)
         self._local.trial = None
         await self._local.save()
@@ -230,58 +230,61 @@ class Trials:
         configuration = self._switch.configuration
         if previous is not None:
             shared = SharedFile(
-                self._path, previous, partial(self._put_back, trial, previous), VersionOrigin.ROLLBACK
+                self._path,
+                previous,
+                partial(self._write_previous_text, trial, previous),
+                VersionOrigin.ROLLBACK,
             )
             await configuration.submit(ReloadRequest(shared=shared)).result()
-        elif trial.is_edit and trial.generation and await self._runs(trial.version):
+        elif trial.is_edit and trial.generation and await self._daemon_runs(trial.version):
             # No previous text is saved. That happens if a daemon of an earlier release has ended during the
             # first trial, without saving a result. So return to the saved configuration from before the
             # trial.
             await configuration.submit(ReloadRequest(generation=trial.generation)).result()
 
-    async def _put_back(self, trial: Trial, previous: bytes) -> bool:
+    async def _write_previous_text(self, trial: Trial, previous: bytes) -> bool:
         """Restore the file, and return whether to reload it.
 
         What an operator has done meanwhile stays. A file that no longer has the version's text is not
         touched, and nothing is reloaded if the daemon runs a third text, as after a manual rollback.
         """
-        present = await asyncio.to_thread(self._switch.read, self._path)
-        if present is None or present == previous or digest_of(present) != trial.version.digest:
+        file_text = await asyncio.to_thread(self._switch.read, self._path)
+        if file_text is None or file_text == previous or digest_of(file_text) != trial.version.digest:
             return False
         if trial.is_edit:
-            await self._copy_version(trial.version, present)
-        if not await self._switch.exchange(self._path, present, previous):
+            await self._back_up_version(trial.version, file_text)
+        if not await self._switch.exchange(self._path, file_text, previous):
             return False
-        if await self._runs(trial.version):
+        if await self._daemon_runs(trial.version):
             return True
         return await self._switch.configuration.runs_text(self._path, previous)
 
-    async def _runs(self, version: Version) -> bool:
+    async def _daemon_runs(self, version: Version) -> bool:
         text = await self._local.text(version.digest)
         return text is not None and await self._switch.configuration.runs_text(self._path, text)
 
-    async def _keep_recalled_version(self, version: Version, present: bytes | None) -> list[str]:
+    async def _back_up_failed_version(self, version: Version, file_text: bytes | None) -> list[str]:
         """Save a copy of the file if `version` overwrites a failed version that was published on this node.
 
         That version may have failed here or on a later node, and its author still needs the text. Returns a
         note that says where the copy is, or no note.
         """
-        if present is None or digest_of(present) == version.digest:
+        if file_text is None or digest_of(file_text) == version.digest:
             return []
-        for own in (self._local.failed, self._local.running):
-            if own is None or own.node != self._node or own.is_complete:
+        for published in (self._local.failed, self._local.running):
+            if published is None or published.node != self._node or published.is_complete:
                 continue
-            if own.digest == digest_of(present):
-                return [await self._copy_version(own, present)]
+            if published.digest == digest_of(file_text):
+                return [await self._back_up_version(published, file_text)]
         return []
 
-    async def _copy_version(self, version: Version, content: bytes) -> str:
+    async def _back_up_version(self, version: Version, content: bytes) -> str:
         copy = await asyncio.to_thread(self._local.keep_copy, self._path, content)
         note = f"the text of version {version.number} is saved in {copy}"
         log.info(f"Cluster: {note}")
         return note
 
-    async def _keep_edit(self, version: Version, content: bytes | None) -> None:
+    async def _back_up_unpublished_edit(self, version: Version, content: bytes | None) -> None:
         """Save a copy of the file's content if it is an unpublished edit: the text of no known version."""
         local = self._local
         known = {version.digest, local.running.digest if local.running else ""}

@@ -29,13 +29,13 @@ __all__ = [
     "decode_effects",
     "digest_of",
     "encode_effects",
-    "following",
+    "forgotten_good_version",
     "is_based_on",
-    "must_go_back",
+    "needs_rollback",
     "next_step",
+    "next_version",
     "target",
     "undo_target",
-    "unnamed_good",
 ]
 
 # In `Version.failure`, between the node and the reason. Nodes of all releases write and read that in etcd.
@@ -114,10 +114,10 @@ class Progress:
 
 class Step(enum.Enum):
     WAIT = "wait"
-    TAKE = "take"  # try the target
-    REPORT = "report"  # mark the newest version as failed
-    COMPLETE = "complete"  # mark it as complete
-    GO_BACK = "go back"  # publish the last good version again
+    APPLY = "take"  # try the target
+    MARK_FAILED = "report"  # mark the newest version as failed
+    MARK_COMPLETE = "complete"  # mark it as complete
+    ROLL_BACK = "go back"  # publish the last good version again
 
 
 def digest_of(content: bytes) -> str:
@@ -167,9 +167,9 @@ def undo_target(newest: Version, history: Mapping[int, Version]) -> Version | No
             earlier = history.get(version.replaces, earlier)
         if earlier is None:
             return skipped
-        is_repeated = bool(newest.digest) and earlier.digest == newest.digest
+        has_same_text = bool(newest.digest) and earlier.digest == newest.digest
         # A rollback names itself as the good version, so the number does not fall, and the search ends there.
-        if not is_repeated or earlier.number >= version.number or earlier.number not in history:
+        if not has_same_text or earlier.number >= version.number or earlier.number not in history:
             return earlier
         version = history[earlier.number]
         skipped = earlier
@@ -191,7 +191,7 @@ def target(newest: Version) -> Version | None:
     return last_good(newest) if newest.failure else newest
 
 
-def unnamed_good(newest: Version, running: Version | None) -> Version | None:
+def forgotten_good_version(newest: Version, running: Version | None) -> Version | None:
     """Return `running` if the nodes have to roll back to it although the failed version does not name it.
 
     That happens if the failed version was published on a restored etcd, by a node that did not know
@@ -202,7 +202,7 @@ def unnamed_good(newest: Version, running: Version | None) -> Version | None:
     return running if newest.digest and newest.good_created_at < running.created_at else None
 
 
-def following(newest: Version | None, numbers: Iterable[int], draft: Version) -> Version:
+def next_version(newest: Version | None, numbers: Iterable[int], draft: Version) -> Version:
     """Return `draft` as the next version. `numbers` are those of the versions that nodes run."""
     good = (last_good(newest) if newest else None) or Version(0)
     return replace(
@@ -226,11 +226,11 @@ def is_based_on(newest: Version | None, base: Version | None) -> bool:
     return base.identity.matches(wanted.identity) or (bool(base.digest) and base.digest == wanted.digest)
 
 
-def must_go_back(newest: Version) -> bool:
+def needs_rollback(newest: Version) -> bool:
     """Return whether the version has failed after other nodes took it."""
     # The publishing node takes a version first. So if it failed elsewhere, at least that node runs it.
-    is_taken = newest.at_once or newest.failed_on != newest.node
-    return bool(newest.failure and newest.previous) and not newest.is_complete and is_taken
+    runs_elsewhere = newest.at_once or newest.failed_on != newest.node
+    return bool(newest.failure and newest.previous) and not newest.is_complete and runs_elsewhere
 
 
 def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step:
@@ -239,39 +239,39 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
     if node not in nodes or wanted is None:
         return Step.WAIT
 
-    if must_go_back(newest):
+    if needs_rollback(newest):
         # The node on which the version has failed publishes the rollback, or else the first by name.
         if newest.failed_on in nodes:
             publisher = newest.failed_on
         else:
             publisher = min((name for name in nodes if not nodes[name].has_earlier_release), default=node)
-        return Step.GO_BACK if node == publisher else Step.WAIT
+        return Step.ROLL_BACK if node == publisher else Step.WAIT
 
     # The wanted version has failed on this node. If it is complete, the other nodes keep running it.
     if nodes[node].failed.matches(wanted.identity):
-        return Step.WAIT if wanted.is_complete else Step.REPORT
+        return Step.WAIT if wanted.is_complete else Step.MARK_FAILED
 
     order = sorted(nodes, key=lambda name: (name != wanted.node, name))  # the publishing node first
-    waiting = [name for name in order if _is_waiting(nodes[name], wanted, newest)]
+    waiting = [name for name in order if _has_yet_to_apply(nodes[name], wanted, newest)]
     if node in waiting:
         # A new version waits while its publishing node is absent, because the version may have killed that
         # node. `order[0]` is the publishing node if that is present.
         may_proceed = wanted.is_complete or wanted.is_rollback or order[0] == wanted.node
         is_turn = waiting[0] == node and may_proceed
-        return Step.TAKE if is_turn or wanted.at_once else Step.WAIT
+        return Step.APPLY if is_turn or wanted.at_once else Step.WAIT
 
     # All nodes have taken the version. The last node in the order records that.
     if not waiting and not wanted.is_complete and order[-1] == node:
-        return Step.COMPLETE
+        return Step.MARK_COMPLETE
     return Step.WAIT
 
 
-def _is_waiting(progress: Progress, wanted: Version, newest: Version) -> bool:
+def _has_yet_to_apply(progress: Progress, wanted: Version, newest: Version) -> bool:
     """Return whether a node still has to take the wanted version."""
     if progress.has_earlier_release:
         return progress.running.number < wanted.number and not newest.failure
     if not progress.running.created_at and progress.running.number > wanted.number and not newest.failure:
         return False  # an earlier release took it, and etcd was restored before this node saw it there
     # A complete version that fails on one node stays in force, and the other nodes do not wait for that node.
-    has_stopped_alone = wanted.is_complete and progress.failed.matches(wanted.identity)
-    return not progress.running.matches(wanted.identity) and not has_stopped_alone
+    has_failed_only_there = wanted.is_complete and progress.failed.matches(wanted.identity)
+    return not progress.running.matches(wanted.identity) and not has_failed_only_there

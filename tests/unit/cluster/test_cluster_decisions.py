@@ -3,7 +3,7 @@
 import pytest
 
 from keepalive_py.cluster.decisions import lock, pacing, turns
-from keepalive_py.cluster.decisions.orders import RETENTION, Action, Order, Stored, decide, successor
+from keepalive_py.cluster.decisions.mutations import RETENTION, Action, Mutation, Stored, decide, successor
 from keepalive_py.cluster.decisions.pacing import is_rate_worth_a_write
 from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Version
 from keepalive_py.cluster.gateway import EtcdFull, refusal
@@ -13,7 +13,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.pools.expiries import FAILING_TIME, ExpiredServers, Health, Limit, settle
 
 NOW = 2 * RETENTION
-OLD, NEW, ENDED = Order(1, 0, "old", NOW), Order(2, 0, "new", NOW), Order(3, 0, None, NOW)
+OLD, NEW, ENDED = Mutation(1, 0, "old", NOW), Mutation(2, 0, "new", NOW), Mutation(3, 0, None, NOW)
 
 
 @pytest.mark.parametrize(
@@ -30,19 +30,19 @@ OLD, NEW, ENDED = Order(1, 0, "old", NOW), Order(2, 0, "new", NOW), Order(3, 0, 
         (NEW, Stored("other", NEW, True, 0.5), "other", Action.RECORD),
         (ENDED, Stored("other", None, True), "other", Action.RECORD),
         (ENDED, Stored("old", None, True, 1), None, Action.RESTORE),
-        (NEW, Stored(None, OLD), "new", Action.RESTORE),  # the lease of an order in the backup has ended
-        (None, Stored(None, Order(1, 0, None, 1)), None, Action.COLLECT),
+        (NEW, Stored(None, OLD), "new", Action.RESTORE),  # the lease of a mutation in the backup has ended
+        (None, Stored(None, Mutation(1, 0, None, 1)), None, Action.COLLECT),
     ],
 )
-def test_the_newer_order_applies(known, stored, value, action):
+def test_the_newer_mutation_applies(known, stored, value, action):
     decision = decide(known, stored, 0, NOW)
-    assert (decision.order and decision.order.value, decision.action) == (value, action)
+    assert (decision.mutation and decision.mutation.value, decision.action) == (value, action)
 
 
-def test_a_node_that_was_away_for_long_brings_no_order_back():
-    ancient = Order(1, 0, "old", 1)
-    assert decide(ancient, Stored(), 5, NOW).order is None
-    assert decide(NEW, Stored(), 9 * NOW, NOW).order == NEW  # a wrong clock has set the horizon
+def test_a_node_that_was_away_for_long_brings_no_mutation_back():
+    ancient = Mutation(1, 0, "old", 1)
+    assert decide(ancient, Stored(), 5, NOW).mutation is None
+    assert decide(NEW, Stored(), 9 * NOW, NOW).mutation == NEW  # a wrong clock has set the horizon
 
 
 def test_a_command_is_newer_than_what_it_replaces_also_with_a_slow_clock():
@@ -59,10 +59,10 @@ def test_only_the_holder_takes_the_lock_again_and_frees_it():
 
 
 FIRST = Version(1, created_at=1.0, node="a", is_complete=True, digest="one")
-SECOND = turns.following(FIRST, [1], Version(0, created_at=2.0, node="b", digest="two"))
+SECOND = turns.next_version(FIRST, [1], Version(0, created_at=2.0, node="b", digest="two"))
 ONE, TWO = Progress(FIRST.identity), Progress(SECOND.identity)
 GAVE_UP = Progress(FIRST.identity, SECOND.identity)
-W, T = Step.WAIT, Step.TAKE
+W, T = Step.WAIT, Step.APPLY
 
 
 @pytest.mark.parametrize(
@@ -70,16 +70,16 @@ W, T = Step.WAIT, Step.TAKE
     [
         ({}, {"a": ONE, "b": ONE, "c": ONE}, [W, T, W]),
         ({}, {"a": ONE, "b": TWO, "c": ONE}, [T, W, W]),
-        ({}, {"a": TWO, "b": TWO, "c": TWO}, [W, W, Step.COMPLETE]),
+        ({}, {"a": TWO, "b": TWO, "c": TWO}, [W, W, Step.MARK_COMPLETE]),
         ({}, {"a": ONE, "c": ONE}, [W, W]),
-        ({}, {"a": GAVE_UP, "b": TWO, "c": ONE}, [Step.REPORT, W, W]),
+        ({}, {"a": GAVE_UP, "b": TWO, "c": ONE}, [Step.MARK_FAILED, W, W]),
         ({}, {"b": Progress(Identity(2, 1.5))}, [T]),  # the same number from before a restore
         ({}, {"b": Progress(Identity(7, 1.5))}, [T]),
         ({"at_once": True}, {"a": ONE, "c": ONE}, [T, T]),
         ({"is_complete": True}, {"a": GAVE_UP, "c": ONE}, [W, T]),
         ({"failure": "b: x"}, {"a": Progress(), "b": GAVE_UP}, [T, W]),  # it takes the last good one
-        ({"failure": "c: x"}, {"a": TWO, "b": TWO, "c": GAVE_UP}, [W, W, Step.GO_BACK]),
-        ({"failure": "c: x"}, {"a": TWO, "b": TWO}, [Step.GO_BACK, W]),
+        ({"failure": "c: x"}, {"a": TWO, "b": TWO, "c": GAVE_UP}, [W, W, Step.ROLL_BACK]),
+        ({"failure": "c: x"}, {"a": TWO, "b": TWO}, [Step.ROLL_BACK, W]),
     ],
 )
 def test_the_nodes_take_turns(changes, nodes, steps):
@@ -87,7 +87,7 @@ def test_the_nodes_take_turns(changes, nodes, steps):
 
 
 def test_a_number_is_higher_than_any_that_runs():
-    assert turns.following(FIRST, [3, 1], Version(0)).number == 4
+    assert turns.next_version(FIRST, [3, 1], Version(0)).number == 4
 
 
 def test_an_edit_must_be_based_on_the_version_that_the_nodes_run():
@@ -163,7 +163,7 @@ def test_a_member_is_not_used_by_a_weaker_way_or_the_name_of_this_host():
 
 def test_a_time_from_the_future_does_not_win_over_later_commands():
     decision = decide(None, Stored("other", None, True, 9 * NOW), 0, NOW)
-    assert decision.order.rank < Order(NOW + 1, 0, "later").rank
+    assert decision.mutation.rank < Mutation(NOW + 1, 0, "later").rank
 
 
 @pytest.mark.parametrize(

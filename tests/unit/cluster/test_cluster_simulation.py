@@ -3,8 +3,8 @@
 import pytest
 from lab.cluster_simulation import simulate
 
-from keepalive_py.cluster import maintenance, order_log, registrations
-from keepalive_py.cluster.decisions import orders, turns
+from keepalive_py.cluster import maintenance, mutation_log, registrations
+from keepalive_py.cluster.decisions import mutations, turns
 from keepalive_py.pools import expiries
 
 
@@ -24,16 +24,18 @@ def remove_all_expired(patch):
 
 
 def identify_versions_by_the_counter_of_etcd(patch):
-    parse, following = order_log.OrderLog._parse, turns.following
+    parse, next_version = mutation_log.MutationLog._parse, turns.next_version
     patch.setattr(
-        order_log.OrderLog, "_parse", lambda *a: [each for each in parse(*a) if each[0] != "configuration"]
+        mutation_log.MutationLog,
+        "_parse",
+        lambda *a: [each for each in parse(*a) if each[0] != "configuration"],
     )
-    patch.setattr(turns, "following", lambda newest, _, draft: following(newest, [], draft))
+    patch.setattr(turns, "next_version", lambda newest, _, draft: next_version(newest, [], draft))
     patch.setattr(turns.Identity, "matches", lambda self, other: self.number >= other.number)
 
 
 def believe_a_restored_etcd(patch):
-    patch.setattr(order_log, "decide", lambda _, *rest: orders.decide(None, *rest))
+    patch.setattr(mutation_log, "decide", lambda _, *rest: mutations.decide(None, *rest))
 
 
 def ignore_the_holder(patch):

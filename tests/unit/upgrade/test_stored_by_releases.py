@@ -18,7 +18,7 @@ from releases.observed import YEAR
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.client_address.ebpf import inserter
 from keepalive_py.client_address.loaded_modules import LoadedByUs
-from keepalive_py.cluster import maintenance, nodes, order_log, overrides, registrations, rollout, versions
+from keepalive_py.cluster import maintenance, mutation_log, nodes, overrides, registrations, rollout, versions
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.position import Position
@@ -133,7 +133,7 @@ READERS = {
         ("web", 1),
     ),
     "cluster_orders.json": (
-        lambda state: sorted(loaded(order_log.OrderLog(None, state, "web", "lvs1")).known),
+        lambda state: sorted(loaded(mutation_log.MutationLog(None, state, "web", "lvs1")).known),
         ["configuration", "maintenance", "overrides/127.0.0.12"],
     ),
     "daemon.json": (owner_of, Owner("/run/node/control.sock", "/run/node/state")),
@@ -251,11 +251,11 @@ async def test_each_value_of_etcd_is_read(release, state):
     )
     assert parsed(nodes.Nodes(), "nodes/", "lvs1")["replication_address"] == "10.2.0.1"
     assert '"weight": 4' in parsed(registrations.Registrations(state, print), "servers/", "pool/10.2.0.60:80")
-    for key in [key for key in saved if key.startswith(order_log.RECORDS)]:
-        name = key.removeprefix(order_log.RECORDS)
+    for key in [key for key in saved if key.startswith(mutation_log.RECORDS)]:
+        name = key.removeprefix(mutation_log.RECORDS)
         assert (
             '"by": "root"'
-            in parsed(order_log.OrderLog(None, state, "web", "lvs1"), order_log.RECORDS, name).value
+            in parsed(mutation_log.MutationLog(None, state, "web", "lvs1"), mutation_log.RECORDS, name).value
         )
     entered = {key.removeprefix(KNOWN_NODES): item for key, item in (await read(KNOWN_NODES)).items.items()}
     known_nodes = KnownNodes(None, present=tuple)

@@ -1,19 +1,19 @@
 """Read and write the etcd keys that must survive a restore of etcd from an old backup.
 
-These keys are the overrides, the maintenance lock, and the newest version of the shared file. An *order* is
+These keys are the overrides, the maintenance lock, and the newest version of the shared file. A *mutation* is
 one timestamped write or deletion of such a key. The key NAME has only the plain value, and the *record*
-`orders/NAME` beside it has the order with its timestamp.
+`orders/NAME` beside it has the mutation with its timestamp.
 
-Each node saves the newest order that it knows for each key. If etcd shows an older one, the node keeps
-applying the newer order and writes it back. `decisions.orders` has the rules.
+Each node saves the newest mutation that it knows for each key. If etcd shows an older one, the node keeps
+applying the newer mutation and writes it back. `decisions.mutations` has the rules.
 
 The record of a deletion is removed after a retention time. The *horizon* is the time up to which that has
 happened.
 
-Orders flow in two directions:
+Mutations flow in two directions:
 
-- From etcd: the follower calls `update`, and `_settle` passes the values that apply to the `readers`.
-- To etcd: `change` writes a new order, and the task `run` writes what etcd has lost or lacks.
+- From etcd: the follower calls `update`, and `_apply_newest` passes the values that apply to the `readers`.
+- To etcd: `change` writes a new mutation, and the task `run` writes what etcd has lost or lacks.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
-from keepalive_py.cluster.decisions.orders import Action, Decision, Order, Stored, decide, successor
+from keepalive_py.cluster.decisions.mutations import Action, Decision, Mutation, Stored, decide, successor
 from keepalive_py.cluster.etcd import ABSENT, NO_LEASE, EtcdClient, EtcdError, EtcdFull, Item, Write
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.position import REPAIR_KEY
@@ -34,7 +34,7 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed
 
-__all__ = ["COVERED", "DELETED_BY", "RECORDS", "Change", "OrderLog", "Part"]
+__all__ = ["COVERED", "DELETED_BY", "RECORDS", "Change", "MutationLog", "Part"]
 
 RECORDS: Final = "orders/"  # prefix of the keys
 HORIZON: Final = "horizon"  # its record has the time up to which old records were removed
@@ -67,42 +67,42 @@ class Change:
     also: Sequence[Write] = ()  # is written in the same transaction
 
 
-class OrderLog:
-    """The newest order of each key, and the only writer of these keys. Methods that ask etcd raise
+class MutationLog:
+    """The newest mutation of each key, and the only writer of these keys. Methods that ask etcd raise
     EtcdError."""
 
     def __init__(self, client: EtcdClient, state: StateDirectory, cluster: str, node: str) -> None:
-        self.keys = Keys(RECORD, lambda _, value: parse_order(value))
+        self.keys = Keys(RECORD, lambda _, value: parse_mutation(value))
         self.readers: dict[str, Part] = {}  # they apply the values, by the prefix of their keys
-        self.known: dict[str, Order] = {}  # the newest order of each key, as saved on the disk
+        self.known: dict[str, Mutation] = {}  # the newest mutation of each key, as saved on the disk
         self._client = client
         self._state = state
         self._cluster = cluster
         self._node = node
-        self._items: dict[str, Item] = {}  # keys and records, as the watch has shown them
+        self._watched_items: dict[str, Item] = {}  # keys and records, as the watch has shown them
         self._seen_at: dict[str, float] = {}  # when the watch showed each of them
-        self._applied: dict[str, str | None] = {}  # the values that the readers have
-        self._pending: set[str] = set()  # names for which etcd needs a write
-        self._is_due = asyncio.Event()  # wakes `run`
-        self._settling = asyncio.Lock()
+        self._reader_values: dict[str, str | None] = {}  # the values that the readers have
+        self._names_to_write: set[str] = set()  # names for which etcd needs a write
+        self._needs_write = asyncio.Event()  # wakes `run`
+        self._applying = asyncio.Lock()
 
     async def load(self) -> None:
         saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
         self.known = dict(saved or ())
 
-    def _parse(self, saved: Json) -> list[tuple[str, Order]]:
-        orders = typed(saved["orders"], dict) if typed(saved["cluster"], str) == self._cluster else {}
-        return parse_each(orders.items(), lambda entry: (entry[0], parse_order(entry[1])))
+    def _parse(self, saved: Json) -> list[tuple[str, Mutation]]:
+        mutations = typed(saved["orders"], dict) if typed(saved["cluster"], str) == self._cluster else {}
+        return parse_each(mutations.items(), lambda entry: (entry[0], parse_mutation(entry[1])))
 
     def item(self, name: str) -> Item:
         """Return the last known value of a key."""
         return Item(self.known[name].value, 0) if name in self.known else ABSENT
 
     def remember(self, name: str, value: str) -> None:
-        """Add an order for a value that an earlier release has saved without one, unless one is known."""
+        """Add a mutation for a value that an earlier release has saved without one, unless one is known."""
         self.known.setdefault(name, successor(None, value, times_of(value).created_at, time.time()))
 
-    def remember_end(self, name: str, items: Mapping[str, Item], seen_at: float) -> None:
+    def remember_deletion(self, name: str, items: Mapping[str, Item], seen_at: float) -> None:
         """Add the deletion of a key that a restored backup has without a record.
 
         If the key was created before `seen_at`, when this node last followed etcd, then this node would know
@@ -111,87 +111,92 @@ class OrderLog:
         created_at = times_of(items[name].value).created_at
         if RECORDS + name not in items and 0 < created_at < seen_at:
             # Step 1 ranks the deletion just above the write that created the key.
-            self.known.setdefault(name, Order(created_at, 1, None, time.time()))
+            self.known.setdefault(name, Mutation(created_at, 1, None, time.time()))
 
     # ------------------------------------------------------------ from etcd
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         """Apply changes of keys and records, by their whole names."""
         if is_complete:
-            self._items.clear()
+            self._watched_items.clear()
             self._seen_at.clear()
             self.keys.unreadable.clear()
         for key, item in items.items():
             if item.value is None:
-                self._items.pop(key, None)
+                self._watched_items.pop(key, None)
                 self._seen_at.pop(key, None)
             else:
-                self._items[key] = Item(item.value, item.revision)
+                self._watched_items[key] = Item(item.value, item.revision)
                 self._seen_at[key] = time.time()
         names = {key.removeprefix(RECORDS) for key in items}
         if is_complete or HORIZON in names:
-            names |= {*self.known, *self._applied}
-        await self._settle(names, is_complete=is_complete)
-        if self._pending:
-            self._is_due.set()
+            names |= {*self.known, *self._reader_values}
+        await self._apply_newest(names, is_complete=is_complete)
+        if self._names_to_write:
+            self._needs_write.set()
 
     def _decide(self, name: str, items: Mapping[str, Item]) -> Decision:
-        """Compare a key and its record in `items` with the order that this node knows."""
+        """Compare a key and its record in `items` with the mutation that this node knows."""
         key = items.get(name, ABSENT)
         record = items.get(RECORDS + name, ABSENT)
-        order = self.keys.read(name, record.value)
+        mutation = self.keys.read(name, record.value)
         now = time.time()
         if name in self.keys.unreadable:  # apply the key as it is, and write nothing
-            return Decision(Order(0.0, 0, key.value), self.known.get(name), Action.NONE)
+            return Decision(Mutation(0.0, 0, key.value), self.known.get(name), Action.NONE)
         is_rewritten = key.value is not None and key.revision > record.revision
         # A value without `created_at` gets the time at which the watch showed it. That time is known only for
         # the watched items, not for those that `change` has just fetched.
-        seen_at = self._seen_at.get(name, 0.0) if items is self._items else 0.0
-        stored = Stored(key.value, order, is_rewritten, times_of(key.value).created_at or seen_at)
+        seen_at = self._seen_at.get(name, 0.0) if items is self._watched_items else 0.0
+        stored = Stored(key.value, mutation, is_rewritten, times_of(key.value).created_at or seen_at)
         return decide(self.known.get(name), stored, self._horizon(), now)
 
     def _horizon(self) -> float:
-        order = self.keys.read(HORIZON, self._items.get(RECORDS + HORIZON, ABSENT).value)
-        return order.noted_at if order else 0.0
+        mutation = self.keys.read(HORIZON, self._watched_items.get(RECORDS + HORIZON, ABSENT).value)
+        return mutation.noted_at if mutation else 0.0
 
-    async def _settle(
-        self, names: Iterable[str], *, is_complete: bool = False, own: Order | None = None
+    async def _apply_newest(
+        self, names: Iterable[str], *, is_complete: bool = False, just_written: Mutation | None = None
     ) -> None:
-        """Decide which order applies for each name, save the known orders, and then tell the readers.
+        """Decide which mutation applies for each name, save the known mutations, and then tell the readers.
 
-        `own` is an order that this node has just written, and that the watch may not have shown yet.
+        `just_written` is a mutation that this node has just written, and that the watch may not have shown
+        yet.
         """
-        async with self._settling:
+        async with self._applying:
             before = dict(self.known)
             changed = {}
             for name in sorted(set(names) - {HORIZON}):
-                if own is not None and (name not in self.known or own.rank > self.known[name].rank):
-                    self.known[name] = own
-                decision = self._decide(name, self._items)
+                if just_written is not None and (
+                    name not in self.known or just_written.rank > self.known[name].rank
+                ):
+                    self.known[name] = just_written
+                decision = self._decide(name, self._watched_items)
                 self.known.pop(name, None)
                 if decision.known is not None:
                     self.known[name] = decision.known
-                self._pending.discard(name)
+                self._names_to_write.discard(name)
                 if decision.action is not Action.NONE:
-                    self._pending.add(name)
+                    self._names_to_write.add(name)
                 # Tell the readers only of changed values, except after a full read or a write of this node.
-                # Without any order, the key counts as deleted.
-                order = decision.order or Order(0.0, 0, None)
-                applied_value = self._applied.pop(name, None)
-                if applied_value != order.value or is_complete or own is not None:
-                    changed[name] = order
-                if order.value is not None:
-                    self._applied[name] = order.value
+                # Without any mutation, the key counts as deleted.
+                mutation = decision.mutation or Mutation(0.0, 0, None)
+                applied_value = self._reader_values.pop(name, None)
+                if applied_value != mutation.value or is_complete or just_written is not None:
+                    changed[name] = mutation
+                if mutation.value is not None:
+                    self._reader_values[name] = mutation.value
             if self.known != before:
-                orders = {name: asdict(order) for name, order in self.known.items()}
-                await asyncio.to_thread(self._state.save, FILE, {"cluster": self._cluster, "orders": orders})
-            await self._tell_readers(changed, is_complete=is_complete)
+                mutations = {name: asdict(mutation) for name, mutation in self.known.items()}
+                await asyncio.to_thread(
+                    self._state.save, FILE, {"cluster": self._cluster, "orders": mutations}
+                )
+            await self._notify_readers(changed, is_complete=is_complete)
 
-    async def _tell_readers(self, orders: Mapping[str, Order], *, is_complete: bool) -> None:
+    async def _notify_readers(self, mutations: Mapping[str, Mutation], *, is_complete: bool) -> None:
         for prefix, reader in self.readers.items():
             items = {
-                name.removeprefix(prefix): Item(_value_for_readers(order), 0)
-                for name, order in orders.items()
+                name.removeprefix(prefix): Item(_value_for_readers(mutation), 0)
+                for name, mutation in mutations.items()
                 if name.startswith(prefix)
             }
             if items or is_complete:
@@ -201,47 +206,52 @@ class OrderLog:
     # ------------------------------------------------------------ to etcd
 
     async def run(self) -> None:
-        """Write the records and orders that etcd lacks, for as long as this node follows it."""
+        """Write the records and mutations that etcd lacks, for as long as this node follows it."""
         with WriteFailures() as failures:
             while True:
-                self._is_due.clear()
-                for name in sorted(self._pending):
+                self._needs_write.clear()
+                for name in sorted(self._names_to_write):
                     try:
-                        await self._reconcile(name)
+                        await self._write_back(name)
                     except EtcdError as error:
                         await failures.wait_after(f"{RECORDS}{name}", error)
-                        self._is_due.set()
+                        self._needs_write.set()
                         break
                 else:
                     failures.clear()
                 try:
                     async with asyncio.timeout(COLLECT_INTERVAL):
-                        await self._is_due.wait()
+                        await self._needs_write.wait()
                 # Nothing has changed for a while. Decide again, to find the records of deletions that have
                 # become old enough to be removed.
                 except TimeoutError:
-                    await self._settle(self.known)
+                    await self._apply_newest(self.known)
 
-    async def _reconcile(self, name: str) -> None:
+    async def _write_back(self, name: str) -> None:
         """Write what etcd lacks for one key. If the transaction fails because the key has changed, the watch
         brings that change, and with it another attempt."""
-        decision = self._decide(name, self._items)
-        expected = _revisions(name, self._items)
-        order = decision.order
-        if order is None:
+        decision = self._decide(name, self._watched_items)
+        expected = _revisions(name, self._watched_items)
+        mutation = decision.mutation
+        if mutation is None:
             return
         if decision.action is Action.RECORD:
-            await self._client.commit(expected, [_record(name, order)])
+            await self._client.commit(expected, [_record_write(name, mutation)])
         elif decision.action is Action.RESTORE:
             # Also write REPAIR_KEY. It tells the nodes of earlier releases that etcd has been repaired, so
             # that they do not write their own state back.
-            writes = [*await self._writes(name, order), Write(REPAIR_KEY, f"{self._node} {time.time():.3f}")]
+            writes = [
+                *await self._key_and_record_writes(name, mutation),
+                Write(REPAIR_KEY, f"{self._node} {time.time():.3f}"),
+            ]
             if await self._client.commit(expected, writes):
                 log.event(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
         elif decision.action is Action.COLLECT:
-            horizon = Order(0.0, 0, None, max(order.noted_at, self._horizon()))
-            expected[RECORDS + HORIZON] = self._items.get(RECORDS + HORIZON, ABSENT).revision
-            await self._client.commit(expected, [Write(RECORDS + name, None), _record(HORIZON, horizon)])
+            horizon = Mutation(0.0, 0, None, max(mutation.noted_at, self._horizon()))
+            expected[RECORDS + HORIZON] = self._watched_items.get(RECORDS + HORIZON, ABSENT).revision
+            await self._client.commit(
+                expected, [Write(RECORDS + name, None), _record_write(HORIZON, horizon)]
+            )
 
     async def condition(self, name: str, is_expected: Callable[[str | None], bool]) -> dict[str, int]:
         """Return a condition for `EtcdClient.commit` that holds while a key keeps its present value.
@@ -253,13 +263,13 @@ class OrderLog:
             raise EtcdError(f"etcd has another {name} than this node")
         return {self._client.prefix + name: item.revision}
 
-    async def _writes(self, name: str, order: Order) -> list[Write]:
+    async def _key_and_record_writes(self, name: str, mutation: Mutation) -> list[Write]:
         """Return the writes of a key and its record. A value that expires gets a lease."""
         lease = NO_LEASE
-        expires_at = times_of(order.value).expires_at
+        expires_at = times_of(mutation.value).expires_at
         if expires_at:
             lease = await self._client.grant_lease(expires_at - time.time() + LEASE_SLACK)
-        return [Write(name, order.value, lease), _record(name, order)]
+        return [Write(name, mutation.value, lease), _record_write(name, mutation)]
 
     async def change(self, name: str, choose: Callable[[str | None], Change | None]) -> bool:
         """Replace the value of a key by compare-and-swap, and apply the new value on this node.
@@ -268,37 +278,37 @@ class OrderLog:
         written, and the result is False. It is called again for each retry. If the reply to a write is lost,
         the next attempt sees from the record whether the write was done.
         """
-        order: Order | None = None
+        mutation: Mutation | None = None
         failure = EtcdError(f"{name} changes all the time: try again")
         for _ in range(MAX_ATTEMPTS):
             try:
                 items = {key: await self._client.get(key) for key in (RECORDS + name, name)}
             except EtcdError as error:
-                if order is None:
+                if mutation is None:
                     raise
                 raise EtcdError(f"{error}; it is unknown whether it has the change") from None
-            present = self._decide(name, items).order
-            if order is not None and present is not None and present.rank == order.rank:
+            present = self._decide(name, items).mutation
+            if mutation is not None and present is not None and present.rank == mutation.rank:
                 break  # the previous attempt has succeeded
             change = choose(present.value if present else None)
             if change is None:
                 return False
-            order = successor(present, change.value, change.at, round(time.time(), 3), change.by)
+            mutation = successor(present, change.value, change.at, round(time.time(), 3), change.by)
             try:
-                writes = [*await self._writes(name, order), *change.also]
+                writes = [*await self._key_and_record_writes(name, mutation), *change.also]
                 if await self._client.commit(_revisions(name, items), writes):
                     break
             except EtcdFull:
-                if order.value is not None:
+                if mutation.value is not None:
                     raise
                 await self._client.delete(name)  # a full etcd still deletes; the record follows later
-                self._is_due.set()
+                self._needs_write.set()
                 break
             except EtcdError as error:
                 failure = error
         else:
             raise failure
-        await self._settle([name], own=order)
+        await self._apply_newest([name], just_written=mutation)
         return True
 
 
@@ -306,20 +316,20 @@ def _revisions(name: str, items: Mapping[str, Item]) -> dict[str, int]:
     return {key: items.get(key, ABSENT).revision for key in (name, RECORDS + name)}
 
 
-def _record(name: str, order: Order) -> Write:
-    return Write(RECORDS + name, RECORD.encode(asdict(order)))
+def _record_write(name: str, mutation: Mutation) -> Write:
+    return Write(RECORDS + name, RECORD.encode(asdict(mutation)))
 
 
-def _value_for_readers(order: Order) -> str | None:
-    """Return the value of an order. A deletion by an operator becomes a value that names the operator."""
-    if order.value is None and order.by:
-        return RECORD.encode({DELETED_BY: order.by})
-    return order.value
+def _value_for_readers(mutation: Mutation) -> str | None:
+    """Return the value of a mutation. A deletion by an operator becomes a value that names the operator."""
+    if mutation.value is None and mutation.by:
+        return RECORD.encode({DELETED_BY: mutation.by})
+    return mutation.value
 
 
-def parse_order(value: Json) -> Order:
+def parse_mutation(value: Json) -> Mutation:
     text = None if value["value"] is None else typed(value["value"], str)
-    return Order(
+    return Mutation(
         float(value["time"]), typed(value["step"], int), text, float(value["noted_at"]), str(value["by"])
     )
 
