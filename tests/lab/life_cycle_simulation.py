@@ -17,7 +17,7 @@ import asyncio
 import sys
 from collections import defaultdict
 
-from keepalive_py.cluster.decisions.turns import digest_of, needs_rollback, target
+from keepalive_py.cluster.decisions.turns import digest_of, must_go_back, target
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.reloads import VersionOrigin
 from lab.cluster_simulation import main
@@ -274,7 +274,7 @@ class History:
         is_idle = not any(host.daemon.life_cycle.is_busy for host in self.hosts)
         is_known = all(each.newest == newest and each.local.trial is None for each in rollouts)
         is_back = all(each.local.running and each.local.running.number >= self.last_undo for each in rollouts)
-        has_ended = newest.is_complete or (newest.failure and not needs_rollback(newest))
+        has_ended = newest.is_complete or (newest.failure and not must_go_back(newest))
         return (
             is_idle
             and is_known

@@ -31,7 +31,7 @@ __all__ = [
     "encode_effects",
     "forgotten_good_version",
     "is_based_on",
-    "needs_rollback",
+    "must_go_back",
     "next_step",
     "next_version",
     "target",
@@ -226,7 +226,7 @@ def is_based_on(newest: Version | None, base: Version | None) -> bool:
     return base.identity.matches(wanted.identity) or (bool(base.digest) and base.digest == wanted.digest)
 
 
-def needs_rollback(newest: Version) -> bool:
+def must_go_back(newest: Version) -> bool:
     """Return whether the version has failed after other nodes took it."""
     # The publishing node takes a version first. So if it failed elsewhere, at least that node runs it.
     runs_elsewhere = newest.at_once or newest.failed_on != newest.node
@@ -239,7 +239,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
     if node not in nodes or wanted is None:
         return Step.WAIT
 
-    if needs_rollback(newest):
+    if must_go_back(newest):
         # The node on which the version has failed publishes the rollback, or else the first by name.
         if newest.failed_on in nodes:
             publisher = newest.failed_on

@@ -90,7 +90,7 @@ async def node(tmp_path):
 
 async def test_a_version_that_passes_runs_also_after_a_restart(node):
     await node.take(2, b"two")
-    assert node.trials.remarks == ["not verified: a service"]
+    assert node.trials.notes == ["not verified: a service"]
     await node.start()
     assert (node.state(), node.local.trial, node.copies()) == ((b"two", b"two", 2, None), None, [])
 
@@ -108,7 +108,7 @@ async def test_a_later_version_saves_the_failed_edit(node):
     await node.take(2, b"bad", "here")
     await node.take(3, b"three")
     assert (node.state(), node.copies()) == ((b"three", b"three", 3, None), [b"bad"])
-    assert node.trials.remarks[0].startswith("the text of version 2 is saved in ")
+    assert node.trials.notes[0].startswith("the text of version 2 is saved in ")
 
 
 async def test_an_edit_that_was_never_published_is_saved(node):
