@@ -13,7 +13,8 @@
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |
-| `writer`, `table_task`, `drift` | what changes the table, its task, and changes by other programs |
+| `writer`, `table_task`, `table_mirror` | what changes the table, its task, and its copy of the table |
+| `drift` | changes by other programs |
 | `claims`, `table_claim`, `table_managers` | which daemon has which part of the table |
 | `service_ownership`, `kernel_settings` | which services are ours; timeouts and sync daemons |
 

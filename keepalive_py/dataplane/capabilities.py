@@ -14,7 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import Toa
@@ -396,9 +396,15 @@ def splits_persistence(vs: VirtualServer, config: Config) -> bool:
     return bool(has_marks) and len(list(slots(vs, config))) > 1
 
 
-def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
-    """Return what is known without the kernel: the services that get no traffic, and the features that have
-    no effect. The `forwarder` may be "auto"."""
+class Misfits(NamedTuple):
+    """The parts of a configuration that a forwarder cannot run, each as a message."""
+
+    refused_services: list[str]
+    unused_features: list[str]
+
+
+def find_misfits(config: Config, forwarder: str) -> Misfits:
+    """Return what is known without the kernel. The `forwarder` may be "auto"."""
     refused = list(table_refusals(config, forwarder))
     unused: list[str] = []
     capabilities = Capabilities(forwarder)
@@ -408,6 +414,12 @@ def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
             refused += (f"{where}: {lack}" for where in feature.places(config))
         elif lack and feature.kind and not feature.serves:
             unused += (f"{where}: {lack}" if where else lack for where in feature.places(config))
+    return Misfits(refused, unused + _find_ineffective_combinations(config, forwarder))
+
+
+def _find_ineffective_combinations(config: Config, forwarder: str) -> list[str]:
+    """Return the features that another setting, or the kind of their service, weakens or disables."""
+    unused: list[str] = []
     if _is_used(FLOWTABLE, config) and _is_used(REPLICATION, config):
         unused.append("`flowtable` has no effect beside `session_replication`, which must see each packet")
     if forwarder != DPVS and any(vs.syn_proxy for vs in config.virtual_servers):
@@ -421,7 +433,7 @@ def find_misfits(config: Config, forwarder: str) -> tuple[list[str], list[str]]:
             unused.append(f"{first}: {SPLIT_PERSISTENCE}")
     if forwarder == IPVS and config.global_defs.nftables_unowned and Policies(config).guarded:
         unused.append("with `nftables_unowned`, a firewall reload lifts the access lists for a moment")
-    return refused, unused
+    return unused
 
 
 async def _find_missing_modules(config: Config) -> list[str]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import errno
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
@@ -30,6 +30,11 @@ __all__ = ["UNKNOWN", "DpvsTable"]
 UNKNOWN: Final = "unknown"
 
 
+class _ListedService(NamedTuple):
+    entry: ServiceEntry
+    json: Json
+
+
 class DpvsTable:
     """What this process knows about the table of DPVS. Calls must not interleave."""
 
@@ -39,7 +44,7 @@ class DpvsTable:
         self.written: dict[ServiceKey, Service] = {}  # the services as they were last sent
         self.inherited: Untold = {}  # what an earlier process wrote, until a reading moves it into `written`
         self.with_unnamed: set[ServiceKey] = set()  # those with IPv6 servers, which the agent cannot list
-        # The number of unreadable services that are not in `entries`. See `read`.
+        # The number of unreadable services that are not in `entries`.
         self._never_seen = 0
 
     async def read(self) -> Table:
@@ -49,19 +54,24 @@ class DpvsTable:
         for key, (entry, item) in listed.items():
             service = self._completed(entry.service, item)
             table[key] = await self._with_local(replace(entry, service=service))
-        # A service that the agent could not read is listed as null, without its key. So a known service that
-        # is missing from the list is either deleted or unreadable. If the new unreadable items can account
-        # for all missing services, these are assumed to be unchanged. Otherwise all of them count as deleted,
-        # and the writer adds them again.
-        missing = [key for key in self.entries if key not in table]
-        kept = missing if len(missing) <= unreadable - self._never_seen else []
-        self._never_seen = unreadable - len(kept)
-        table.update((key, self.entries[key]) for key in kept)
+        self._keep_unreadable(table, unreadable)
         self.entries = table
         self.inherited = {}
         self.written = {key: service for key, service in self.written.items() if key in table}
         self.with_unnamed = {key for key, (_, item) in listed.items() if wire.has_unnamed_servers(item)}
         return dict(table)
+
+    def _keep_unreadable(self, table: Table, unreadable: int) -> None:
+        """Add to `table` the known services that the agent has probably failed to read.
+
+        Such a service is listed as null, without its key. So a known service that is missing from the list is
+        either deleted or unreadable. If the new unreadable items can account for all missing services, these
+        are assumed to be unchanged. Otherwise all of them count as deleted, and the writer adds them again.
+        """
+        missing = [key for key in self.entries if key not in table]
+        kept = missing if len(missing) <= unreadable - self._never_seen else []
+        self._never_seen = unreadable - len(kept)
+        table.update((key, self.entries[key]) for key in kept)
 
     async def counters(self) -> dict[ServiceKey, ServiceCounters]:
         listed, _ = await self._list()
@@ -86,7 +96,7 @@ class DpvsTable:
                 with contextlib.suppress(KeyError):  # changed by another program: the next reading shows it
                     self.entries.update(apply(steps, {key: entry}))
 
-    async def _list(self) -> tuple[dict[ServiceKey, tuple[ServiceEntry, Json]], int]:
+    async def _list(self) -> tuple[dict[ServiceKey, _ListedService], int]:
         """Return the services that can be ours with their JSON, and the number of unreadable ones."""
         document = await self._client.table()
         listed = {}
@@ -95,7 +105,7 @@ class DpvsTable:
             try:
                 service = wire.read_service(item)
                 servers = {server.endpoint: server for server in wire.read_servers(item)}
-                listed[service.key] = ServiceEntry(service, servers), item
+                listed[service.key] = _ListedService(ServiceEntry(service, servers), item)
             except Foreign:
                 continue
             except WireError:

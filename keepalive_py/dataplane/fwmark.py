@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Callable, Collection, Sequence
+from typing import NamedTuple
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
@@ -48,6 +49,14 @@ async def estimate_counters(
     return await (dataplane.counters() if keys is None else counters_of(dataplane, keys))
 
 
+class _AddressBounds(NamedTuple):
+    """The lowest and the highest address in a service's ranges."""
+
+    ranges: tuple[FwmarkRange, ...]
+    lowest: int
+    highest: int
+
+
 class FwmarkDataplane(Layer):
     """The dataplane `inner` with services by fwmark."""
 
@@ -59,7 +68,7 @@ class FwmarkDataplane(Layer):
         self._settings = settings
         self._namespace = namespace
         self._tables: list[FwmarkTable] = []
-        self._bounds_cache: dict[ServiceKey, tuple[tuple[FwmarkRange, ...], int, int]] = {}
+        self._bounds_cache: dict[ServiceKey, _AddressBounds] = {}
         self._lock = asyncio.Lock()
 
     async def open(self) -> None:
@@ -173,13 +182,12 @@ class FwmarkDataplane(Layer):
     def _address_bounds(self, key: ServiceKey, key_ranges: tuple[FwmarkRange, ...]) -> tuple[int, int]:
         """Return the lowest and the highest address of a service, cached while its ranges are the same."""
         known = self._bounds_cache.get(key)
-        if known is None or known[0] is not key_ranges:
+        if known is None or known.ranges is not key_ranges:
             lowest = min((int(item.first) for item in key_ranges), default=0)
             highest = max((int(item.last) for item in key_ranges), default=-1)
-            known = (key_ranges, lowest, highest)
+            known = _AddressBounds(key_ranges, lowest, highest)
             self._bounds_cache[key] = known
-        _, lowest, highest = known
-        return lowest, highest
+        return known.lowest, known.highest
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         return await self.inner.unmet_requirements(table)

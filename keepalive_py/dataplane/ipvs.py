@@ -235,15 +235,15 @@ def _request(step: Step, flavour: Flavour) -> Request:
     return command, encode(step, flavour)
 
 
-def _service(step: Any, flavour: Flavour) -> bytes:
+def _service(step: AddService | EditService, flavour: Flavour) -> bytes:
     return wire.encode_service(step.service, flavour)
 
 
-def _destination(step: Any, flavour: Flavour) -> bytes:
+def _destination(step: AddDestination | EditDestination, flavour: Flavour) -> bytes:
     return wire.encode_key(step.key) + wire.encode_destination(step.destination, flavour)
 
 
-def _local_address(step: Any, _: Flavour) -> bytes:
+def _local_address(step: AddLocalAddress | DeleteLocalAddress, _: Flavour) -> bytes:
     return wire.encode_key(step.key) + wire.encode_local_address(step.address)
 
 

@@ -22,13 +22,21 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 
+
+class SyncSysctl(NamedTuple):
+    name: str
+    kernel_default: str
+    our_value: str
+
+
 # When the sync daemon sends a connection to the other node. By default that is after the connection's third
 # packet and then after every 50th, so quiet connections are lost with their node. With our values it is sent
 # when it is established, and every 10 s while it has packets. The refresh period is set first, because a
 # threshold of 0 without a refresh period sends nothing.
-#
-# Each tuple has the name, the kernel's default, and our value.
-SYNC_SYSCTLS: Final = (("ipv4/vs/sync_refresh_period", "0", "10"), ("ipv4/vs/sync_threshold", "3 50", "0 0"))
+SYNC_SYSCTLS: Final = (
+    SyncSysctl("ipv4/vs/sync_refresh_period", kernel_default="0", our_value="10"),
+    SyncSysctl("ipv4/vs/sync_threshold", kernel_default="3 50", our_value="0 0"),
+)
 FILE: Final = Format("ipvs_settings.json", 1)
 # A placeholder for stopping a daemon whose settings are unknown. The kernel looks only at the role.
 ANY_DAEMON: Final = LvsSyncDaemon("lo")
@@ -147,10 +155,7 @@ class KernelSettings(Component):
             self._syncing.wake()
 
     async def _set_sync_daemon(self, daemon: LvsSyncDaemon | None) -> None:
-        """Start, replace or stop the sync daemons.
-
-        Normally both roles run, master and backup. With `inst`, the state of that VRRP instance selects one.
-        """
+        """Start, replace or stop the sync daemons."""
         former = ANY_DAEMON if self._has_inherited_daemon and daemon is None else self.sync_daemon
         if former is not None and former != daemon:
             for master in (True, False):
@@ -158,12 +163,15 @@ class KernelSettings(Component):
         self.sync_daemon = daemon
         self._has_inherited_daemon = False
         if self.dataplane.name == IPVS:
-            # `dict` is the callback that returns no settings, so the originals are restored.
+            # If no settings are required, the originals are restored.
             self._sysctls.require(self._sync_sysctls if daemon else dict)
             self._sysctls.watch()
         self._save()
-        if daemon is None:
-            return
+        if daemon is not None:
+            await self._start_roles(daemon)
+
+    async def _start_roles(self, daemon: LvsSyncDaemon) -> None:
+        """Normally both roles run, master and backup. With `inst`, that VRRP instance's state selects one."""
         if daemon.instance is None:
             await self.dataplane.start_sync_daemon(daemon, master=True)
             await self.dataplane.start_sync_daemon(daemon, master=False)

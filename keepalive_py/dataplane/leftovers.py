@@ -117,20 +117,11 @@ class Leftovers(Component):
         return bool(unknown)
 
     async def _remove(self) -> None:
-        writer = self._writer
         namespace = self._config.global_defs.net_namespace_ipvs
         generation = nft_inventory.generation(namespace)
         if generation in (None, self._generation) or await self._may_belong_to_other_daemon():
             return
-        await writer.wait_synced()
-        if self._claim_services():
-            writer.mark_all_dirty()
-            await writer.wait_synced()
-        async with writer.paused():
-            ruled = writer.dataplane.services_in_rules() if isinstance(writer.dataplane, Layer) else ()
-            gone = set(ruled).difference(writer.mirror.entries, writer.mirror.owned)
-            if gone:  # they have rules, but are neither in the table nor configured
-                await writer.dataplane.apply([DeleteService(key) for key in gone])
+        await self._remove_unconfigured_services()
         tables = await asyncio.to_thread(self._find_tables)
         # Remove the tables in the event loop, and not in the thread. A thread would go on even if a reload
         # cancels this task and begins to use one of the tables.
@@ -140,6 +131,18 @@ class Leftovers(Component):
                 nft_inventory.remove([table], namespace)
                 log.info(f"Removed the nftables table {table}, which the configuration does not need")
         self._generation = NO_GENERATION if tables or generation is None else generation
+
+    async def _remove_unconfigured_services(self) -> None:
+        writer = self._writer
+        await writer.wait_synced()
+        if self._claim_services():
+            writer.mark_all_dirty()
+            await writer.wait_synced()
+        async with writer.paused():
+            ruled = writer.dataplane.services_in_rules() if isinstance(writer.dataplane, Layer) else ()
+            gone = set(ruled).difference(writer.mirror.entries, writer.mirror.owned)
+            if gone:  # they have rules, but are neither in the table nor configured
+                await writer.dataplane.apply([DeleteService(key) for key in gone])
 
     async def _may_belong_to_other_daemon(self) -> bool:
         """Return whether the tables may be those of another daemon in this network namespace.

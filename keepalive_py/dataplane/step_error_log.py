@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.dataplane.step_errors import service_of
@@ -105,6 +105,11 @@ def bracketed(endpoint: Endpoint) -> str:
     return f"[{address}]" if address.version == 6 else str(address)
 
 
+class RefusalKey(NamedTuple):
+    step: Step
+    errno: int
+
+
 class StepErrorLog:
     """Logs each refusal once, and remembers it until its step is accepted or no longer desired.
 
@@ -115,8 +120,8 @@ class StepErrorLog:
     def __init__(self, warn: Callable[[str], None]) -> None:
         self.warn = warn
         self.on_error: Callable[[str, str], None] = lambda reason, text: None
-        self.logged: dict[tuple[Step, int], StepError] = {}  # by the step and its errno
-        self._refused_in_pass: set[tuple[Step, int]] = set()  # since `begin_pass`
+        self.logged: dict[RefusalKey, StepError] = {}
+        self._refused_in_pass: set[RefusalKey] = set()  # since `begin_pass`
 
     def first_new(self, known: Collection[tuple[Step, int]]) -> str:
         """Describe the first refusal that is not in `known`, or return "".
@@ -124,7 +129,7 @@ class StepErrorLog:
         Refused services are preferred, because they are the cause of their real servers' refusals.
         """
         new = [entry for entry in self.logged if entry not in known]
-        new.sort(key=lambda entry: (not isinstance(entry[0], AddService | EditService), str(entry[0])))
+        new.sort(key=lambda entry: (not isinstance(entry.step, AddService | EditService), str(entry.step)))
         if not new:
             return ""
         step, number = new[0]
@@ -148,12 +153,12 @@ class StepErrorLog:
 
     def report(self, steps: Sequence[Step], refusals: Sequence[StepError]) -> None:
         """Log the new refusals of a batch."""
-        refused = {(refusal.step, refusal.errno): refusal for refusal in refusals}
+        refused = {RefusalKey(refusal.step, refusal.errno): refusal for refusal in refusals}
         self._refused_in_pass |= refused.keys()
         new = [refusal for entry, refusal in refused.items() if entry not in self.logged]
         if self.logged:
             tried = set(steps)
-            self.logged = {entry: known for entry, known in self.logged.items() if entry[0] not in tried}
+            self.logged = {entry: known for entry, known in self.logged.items() if entry.step not in tried}
         self.logged |= refused
         for refusal in new[:MAX_LOGGED]:
             line = step_error_line(refusal)

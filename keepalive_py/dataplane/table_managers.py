@@ -49,6 +49,9 @@ OTHERS: Final = frozenset({"ldirectord", "lvsd", "surealived", "seesaw_ncc"})
 MARK: Final = "\0keepalive_py/ipvs"
 ANSWER_TIMEOUT: Final = 10.0  # s
 
+# Columns of /proc/net/netlink.
+PROTOCOL_COLUMN: Final = 1
+PORT_ID_COLUMN: Final = 2
 NETLINK_GENERIC: Final = "16"  # linux/netlink.h
 LIBNL_PID_MASK: Final = 0x3FFFFF
 VRRP_ONLY: Final = re.compile(r"--vrrp|-[a-zA-Z]*P[a-zA-Z]*")  # keepalived(8)
@@ -172,12 +175,21 @@ def _find_managers() -> dict[Manager, str]:
 
     The value is the name of the mark for one of our daemons, and "" for another program.
     """
+    return _find_our_daemons() | _find_other_programs()
+
+
+def _find_our_daemons() -> dict[Manager, str]:
     managers = {}
     listed = (namespaces.thread_net() / "unix").read_text(errors="replace")
     for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}(?:/\w+)?)$", listed, re.MULTILINE)):
         pid = find_listener(f"\0{name}")
         if pid not in (None, os.getpid()):
             managers[Manager(OURS, pid or 0)] = f"\0{name}"
+    return managers
+
+
+def _find_other_programs() -> dict[Manager, str]:
+    managers = {}
     sockets = (namespaces.thread_net() / "netlink").stat()
     for process in processes():
         with contextlib.suppress(OSError):  # the process has ended
@@ -242,7 +254,8 @@ class Process:
         lines = Path(f"/proc/{self.pid}/net/netlink").read_text().splitlines()
         sockets = (line.split() for line in lines[1:])
         return any(
-            fields[1] == NETLINK_GENERIC and int(fields[2]) & LIBNL_PID_MASK == self.inner_pid
+            fields[PROTOCOL_COLUMN] == NETLINK_GENERIC
+            and int(fields[PORT_ID_COLUMN]) & LIBNL_PID_MASK == self.inner_pid
             for fields in sockets
         )
 

@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
@@ -34,6 +34,11 @@ AFTER_SERVICES: Final = (LIMITS_TABLE, CLIENTS_TABLE)
 FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired", remedy="see the log")
 
 
+class _PeriodicRepair(NamedTuple):
+    repair: Repair
+    interval: float
+
+
 class TableReconciler:
     """The reconciler of our tables: a loop that calls the repair function of each, while there is any.
 
@@ -48,12 +53,12 @@ class TableReconciler:
         # Pending while the writer restores the services after another program's change.
         self._restoring: asyncio.Future[None] | None = None
         self.on_foreign_change: list[Callable[[], None]] = []
-        self._repairs: dict[str, tuple[Repair, float]] = {}
+        self._repairs: dict[str, _PeriodicRepair] = {}
         self._due: dict[str, float] = {}
         self._loop: Condition | None = None
         self._layer = snat_layer(dataplane)
-        # This registers the reconciler with the dataplane, which calls it when another program has changed its
-        # tables.
+        # This registers the reconciler with the dataplane, which calls it when another program has changed
+        # its tables.
         if self._layer is not None:
             self._layer.on_foreign_change = self._on_foreign_change
 
@@ -72,7 +77,7 @@ class TableReconciler:
 
     def add(self, name: str, repair: Repair, every: float = INTERVAL) -> None:
         """Call `repair` at intervals of `every` seconds, and at once after another program's change."""
-        self._repairs[name] = repair, every
+        self._repairs[name] = _PeriodicRepair(repair, every)
         if self._loop is None:
             self._loop = Condition()
             self._loop.start(self._repair, FAILURE, every=INTERVAL, is_due=False)
@@ -150,19 +155,19 @@ class ManagedTable:
 
     async def write(self, wanted: Objects, namespace: str | None = None) -> None:
         """Make the table have just these objects; without chains, remove it."""
-
-        if wanted is not self._written:
-            if self.kernel is None:
-                self.kernel = self._kind(self._name, namespace)
-                self._reconciler.watch(self.kernel, namespace)
-            self._written = None
-            self._wanted = wanted
-            await self.use(self._write)
-            self._written = wanted
-            if wanted.chains:
-                self._reconciler.add(self._name, self._repair, self._every)
-            else:
-                self._reconciler.drop(self._name)
+        if wanted is self._written:
+            return
+        if self.kernel is None:
+            self.kernel = self._kind(self._name, namespace)
+            self._reconciler.watch(self.kernel, namespace)
+        self._written = None
+        self._wanted = wanted
+        await self.use(self._write)
+        self._written = wanted
+        if wanted.chains:
+            self._reconciler.add(self._name, self._repair, self._every)
+        else:
+            self._reconciler.drop(self._name)
 
     def _write(self, table: NamedTable) -> None:
         # Read the attribute here, so that the latest content is written even if an older thread runs last.

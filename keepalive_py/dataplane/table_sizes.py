@@ -48,6 +48,11 @@ class Sizes:
 
 
 def find_problems(sizes: Sizes, expected: int, forwarder: str = IPVS) -> Iterator[Problem]:
+    yield from _ipvs_problems(sizes, expected, forwarder)
+    yield from _conntrack_problems(sizes, expected)
+
+
+def _ipvs_problems(sizes: Sizes, expected: int, forwarder: str) -> Iterator[Problem]:
     count = max(expected, sizes.ipvs_sessions)
     if sizes.ipvs_buckets and count > MAX_LOAD * sizes.ipvs_buckets:
         bits = max(20, (count - 1).bit_length())
@@ -63,6 +68,9 @@ def find_problems(sizes: Sizes, expected: int, forwarder: str = IPVS) -> Iterato
             evidence=f"{sizes.ipvs_buckets} buckets for {count} sessions",
             remedy=f"{change}; then drain the node and reboot it",
         )
+
+
+def _conntrack_problems(sizes: Sizes, expected: int) -> Iterator[Problem]:
     count = max(expected, sizes.tracked)
     if sizes.limit and (sizes.limit < expected or count > MAX_LOAD * sizes.buckets):
         size = growth.size_for_sessions(count)

@@ -33,12 +33,12 @@ from keepalive_py.dataplane.drift import Drift, ReportDrift
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.layer import read_in_slices
 from keepalive_py.dataplane.step_error_log import StepErrorLog
+from keepalive_py.dataplane.table_mirror import TableMirror
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
-from keepalive_py.plan.apply import apply
 from keepalive_py.plan.diff import diff
-from keepalive_py.plan.steps import DeleteService, Step
-from keepalive_py.plan.table import ServiceEntry, ServiceKey, Table
+from keepalive_py.plan.steps import Step
+from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.system import log, registry
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.switch_interval import TimeSlice
@@ -49,115 +49,6 @@ LARGE_REPAIR: Final = 100  # steps from which a repair goes before other work
 
 # Yields the desired table in parts: those of the given virtual servers, or of all of them (None).
 DesiredTable = Callable[[Iterable[int] | None], Iterator[Table]]
-
-
-class TableMirror:
-    """The table as it was last read, with every step that was accepted since.
-
-    `owned` are the services of this daemon, in the order of the configuration. `on_mismatch` is called when
-    the dataplane accepted a step that does not fit the mirror."""
-
-    def __init__(
-        self, dataplane: Dataplane, step_error_log: StepErrorLog, on_mismatch: Callable[[], None]
-    ) -> None:
-        self.dataplane = dataplane
-        self.step_error_log = step_error_log
-        self.on_mismatch = on_mismatch
-        self.entries: Table = {}
-        self.owned: dict[ServiceKey, None] = {}
-        self.missing: frozenset[ServiceKey] = frozenset()  # removed by others, not to be repaired
-        # Two callbacks that the daemon sets. `around(steps)` returns a context manager in which the steps are
-        # applied. `reorder(want, have)` returns the steps that put servers into the desired order.
-        self.around: Callable[[list[Step]], contextlib.AbstractContextManager[object]] = (
-            contextlib.nullcontext
-        )
-        self.reorder: Callable[[Table, Table], list[Step]] = lambda want, have: []
-        self.sent = 0  # steps since the start
-
-    @property
-    def present(self) -> Table:
-        """The services that the table has, as far as it is known."""
-        if not self.missing:
-            return self.entries
-        # Copy in one atomic operation, because the thread of the access lists calls this too.
-        entries = self.entries.copy()
-        return {key: entry for key, entry in entries.items() if key not in self.missing}
-
-    def owned_part(self, table: Table) -> Table:
-        return {key: entry for key, entry in table.items() if key in self.owned}
-
-    async def adopt(self) -> None:
-        """Read the table and start from it: connections survive."""
-        self.entries = await self.dataplane.read()
-
-    def compare(self, present: Table, *, repairing: bool) -> list[Step]:
-        """Continue from a table that was just read, and return the steps that would undo others' changes.
-
-        If `repairing`, the mirror becomes the table that was read, so the next `sync` repairs the
-        differences. Otherwise the mirror keeps our services as we wrote them, so `sync` does not see the
-        differences.
-        """
-        if repairing and present == self.entries:  # the usual case, which is found without hashing a key
-            self.entries = present
-            self.missing = frozenset()
-            return []
-        written = self.owned_part(self.entries)
-        actual = self.owned_part(present)
-        removed = written.keys() - actual.keys()
-        if repairing:
-            self.missing = frozenset()
-            self.entries = present
-        else:
-            self.missing = frozenset(removed)
-            self.entries = {**present, **written}
-        # Drop the servers of a missing service, so that it counts as one difference.
-        for key in removed:
-            written[key] = ServiceEntry(written[key].service)
-        return diff(written, actual)
-
-    async def sync(self, desired: Table) -> int:
-        """Make these services as desired, and return the number of refused steps."""
-        self.owned.update(dict.fromkeys(desired))
-        present = {}
-        for key in desired:
-            entry = self.entries.get(key)
-            if entry is not None:
-                present[key] = entry
-        refused = await self._apply(diff(desired, present))
-        return refused + await self._apply(self.reorder(desired, self.entries))
-
-    async def remove(self, keys: Iterable[ServiceKey]) -> int:
-        """Delete services, and return the number of refused steps."""
-        keys = list(keys)
-        refused = await self._apply([DeleteService(key) for key in keys])
-        for key in keys:
-            if key not in self.entries:
-                self.owned.pop(key, None)
-        return refused
-
-    async def remove_owned(self) -> None:
-        with contextlib.suppress(KeepaliveError, OSError):
-            await self.remove(self.owned)
-
-    async def flush(self) -> None:
-        """Delete every service, ours or not."""
-        await self.dataplane.flush()
-        self.entries = {}
-
-    async def _apply(self, steps: list[Step]) -> int:
-        if not steps:
-            return 0
-        self.sent += len(steps)
-        with self.around(steps):
-            refusals = await self.dataplane.apply(steps)
-        refused = {id(refusal.step) for refusal in refusals}
-        accepted = [step for step in steps if id(step) not in refused] if refused else steps
-        try:
-            self.entries = apply(accepted, self.entries)
-        except KeyError:
-            self.on_mismatch()
-        self.step_error_log.report(steps, refusals)
-        return len(refusals)
 
 
 class ReadTimer:
@@ -205,6 +96,14 @@ class TableWriter:
 
     `run` is the task. The other public methods record a request and wake the task, or wait for it. `interval`
     is the time between readings in seconds (0: only after a refusal).
+
+    Each pass serves the first pending request of this table, which covers those below it:
+
+    | request | set by | the pass |
+    |---|---|---|
+    | `read_requested` | `schedule_read`, `force_repair`, the timer | reads the table, then writes |
+    | `all_dirty` | `mark_all_dirty` | compares all services with the mirror |
+    | `dirty` | `mark_dirty` | compares these virtual servers with the mirror |
     """
 
     def __init__(
@@ -224,12 +123,10 @@ class TableWriter:
         self.policy = Reconcile()
         self.step_error_log = StepErrorLog(partial(log.condition, "step_refused"))
         self.mirror = TableMirror(dataplane, self.step_error_log, self.schedule_read)
-        # The pending requests: the indexes of virtual servers to update, an update of all, a reading, and the
-        # notifications to send afterwards.
-        self.dirty: set[int] = set()
+        self.dirty: set[int] = set()  # indexes of virtual servers
         self.all_dirty = False
         self.read_requested = False
-        self.events: list[Event] = []
+        self.events: list[Event] = []  # the notifications to send after the pass
         # The state of the table. `refused` counts the refused steps of the last full comparison and since
         # then.
         self.refused = 0
@@ -486,6 +383,17 @@ class TableWriter:
 
         return await read_in_slices(self.dataplane, let_pass)
 
+    async def _read_for_reload(self) -> Table:
+        """Like `_read`, but do not write the services that are dirty already.
+
+        The table may lack such a service, which only the reading will show.
+        """
+        deferred = self.dirty
+        self.dirty = set()
+        present = await self._read()
+        self.dirty |= deferred
+        return present
+
     @contextlib.contextmanager
     def _pass(self) -> Iterator[None]:
         """Run the body as one pass. Its end releases the callers that are in `wait_written` now."""
@@ -503,14 +411,7 @@ class TableWriter:
         repairing = is_reload or self.policy.drift is DriftPolicy.REPAIR
         self.repair_requested = False
         this_pass = self._latest_pass
-        # The dirty services of a reload must not be written during the reading: the table may lack such a
-        # service, which only the reading will show. So hide them until the reading is over.
-        waiting: set[int] = set()
-        if is_reload:
-            waiting = self.dirty
-            self.dirty = set()
-        present = await self._read()
-        self.dirty |= waiting
+        present = await (self._read_for_reload() if is_reload else self._read())
         differences = self.mirror.compare(present, repairing=repairing)
         # A few refused steps do not count as work. Otherwise one service that the kernel keeps refusing would
         # make each retry a full pass, for which the changes of all other services would wait.

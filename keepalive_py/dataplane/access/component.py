@@ -5,8 +5,8 @@ A service with a list is called *guarded*. If its list cannot be installed, the 
 
 `prepare` writes the lists before the services of a new configuration exist, and `configure` writes them again
 once the old services are gone. A guarded service that is no longer configured, but still in the kernel, is
-*lingering*: its rules deny every client. Between reloads the `TableReconciler` repairs the tables, and `_check`
-retries failed writes and decides whether the rules must still look up every packet.
+*lingering*: its rules deny every client. Between reloads the `TableReconciler` repairs the tables, and
+`_check` retries failed writes and decides whether the rules must still look up every packet.
 """
 
 from __future__ import annotations
@@ -54,7 +54,14 @@ UNKNOWN: Final = Problem(
 class AccessLists(Component):
     """The component that writes and repairs the table of the access lists.
 
-    `marks` returns the firewall marks of groups."""
+    `marks` returns the firewall marks of groups.
+
+    | state | the guarded services | the next `_check` |
+    |---|---|---|
+    | the lists are written | are served | calls `_review` |
+    | `_has_failed` | are still served | calls `_write` |
+    | `_error` is set | are withheld | calls `_write`, after a growing pause |
+    """
 
     name = "access lists"
 
@@ -87,7 +94,7 @@ class AccessLists(Component):
         self._pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
-        self._has_failed = False  # whether the last repair has failed
+        self._has_failed = False
         self._error = ""  # why no list is in force
         # The virtual servers whose lists are not in force, each with its configuration.
         self._unserved: list[tuple[Config, VirtualServer]] = []

@@ -18,7 +18,7 @@ from __future__ import annotations
 import hashlib
 from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.access_lists import AccessList
 from keepalive_py.config.model import Config
@@ -69,25 +69,38 @@ def entrances(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict
     return chains
 
 
+class _ListKey(NamedTuple):
+    allows: bool
+    name: str
+    family: Family
+
+
+class _EncodedList(NamedTuple):
+    source: AccessList
+    sets: Objects
+
+
 class ClientSets:
     """A cache of the nf_tables sets of each list. The sets of unchanged lists are reused from `before`."""
 
     def __init__(self, config: Config, before: ClientSets | None = None) -> None:
-        self._lists = {True: config.allow_lists, False: config.deny_lists}
-        # By whether the list allows, its name, and the family: the list, and the sets that were made of it.
-        self._made: dict[tuple[bool, str, Family], tuple[AccessList, Objects]] = {}
+        self._allow_lists = config.allow_lists
+        self._deny_lists = config.deny_lists
+        self._cache: dict[_ListKey, _EncodedList] = {}
         if before:
-            for (allows, name, family), (access_list, sets) in before._made.items():
-                if self._lists[allows].get(name) == access_list:
-                    self._made[allows, name, family] = (access_list, sets)
+            for key, encoded in before._cache.items():
+                if self._lists(key.allows).get(key.name) == encoded.source:
+                    self._cache[key] = encoded
+
+    def _lists(self, allows: bool) -> Mapping[str, AccessList]:
+        return self._allow_lists if allows else self._deny_lists
 
     def of(self, name: str, family: Family, *, allows: bool) -> Objects:
-        key = (allows, name, family)
-        if key not in self._made:
-            access_list = self._lists[allows][name]
-            self._made[key] = (access_list, _client_sets(access_list, family))
-        _, sets = self._made[key]
-        return sets
+        key = _ListKey(allows, name, family)
+        if key not in self._cache:
+            access_list = self._lists(allows)[name]
+            self._cache[key] = _EncodedList(access_list, _client_sets(access_list, family))
+        return self._cache[key].sets
 
     def barring(self, policy: Policy, family: Family) -> Callable[[bytes], bool]:
         """Return a function that tells whether the policy's rules deny a packed address."""
@@ -157,11 +170,16 @@ def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> Objects
                 built.chains[chains[kind, policy]] = Chain(rules)
             built.elements.setdefault(GUARDED + kind.name, {})[kind.encode(key)] = (chains[kind, policy], "")
     for kind in _kinds(built):
-        built.sets[GUARDED + kind.name] = Set(kind.in_packet, has_verdicts=True)
-        built.sets[REFUSED + kind.name] = Set(kind.in_packet, flags=objects.SET_DYNAMIC)
-        count = rule.only(kind.family, kind.protocol) + rule.load(*kind.in_packet)
-        built.chains[f"refuse_{kind.name}"] = Chain((count + rule.count_in(REFUSED + kind.name), rule.DROP))
+        _add_map_and_refusal(built, kind)
     return built
+
+
+def _add_map_and_refusal(built: Objects, kind: Kind) -> None:
+    """Declare the map of a kind's guarded services, and add the chain that counts and drops a packet."""
+    built.sets[GUARDED + kind.name] = Set(kind.in_packet, has_verdicts=True)
+    built.sets[REFUSED + kind.name] = Set(kind.in_packet, flags=objects.SET_DYNAMIC)
+    count = rule.only(kind.family, kind.protocol) + rule.load(*kind.in_packet)
+    built.chains[f"refuse_{kind.name}"] = Chain((count + rule.count_in(REFUSED + kind.name), rule.DROP))
 
 
 def hooked(lists: Objects, at: Mapping[str, Chain]) -> Objects:

@@ -145,23 +145,24 @@ class _Table(NamedTable):
             self._replace(wanted)
             listing = self.listing(without_elements=CLIENT_SETS)
         self._filled &= listing.sets.keys()
-        # `rest` is what the last transaction writes, and `old` what the kernel has before it.
-        rest = Objects(wanted.chains, wanted.sets, dict(wanted.elements))
-        old = Objects(sets=dict.fromkeys(listing.sets, Set(())))
+        last_transaction = Objects(wanted.chains, wanted.sets, dict(wanted.elements))
+        in_kernel = Objects(sets=dict.fromkeys(listing.sets, Set(())))
         client_sets = [name for name in wanted.sets if name.startswith(CLIENT_SETS)]
         for name in client_sets:
-            part = Objects(sets={name: wanted.sets[name]}, elements={name: rest.elements.pop(name)})
+            part = Objects(
+                sets={name: wanted.sets[name]}, elements={name: last_transaction.elements.pop(name)}
+            )
             if name not in self._filled:
                 self.transact_in_parts(singly(self.codec.changes(Objects(), part)))
                 self._filled.add(name)
-            old.sets[name] = wanted.sets[name]
+            in_kernel.sets[name] = wanted.sets[name]
         # A chain with the wanted rules is left alone. Any other is described as empty, so that it is
         # rewritten.
         for name, digests in listing.chains.items():
             chain = wanted.chains.get(name, Chain(()))
-            old.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
-        old.elements = listing.sets
-        self.apply(old, rest)
+            in_kernel.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
+        in_kernel.elements = listing.sets
+        self.apply(in_kernel, last_transaction)
         self.written = self._handle
 
     def _replace(self, wanted: Objects) -> None:

@@ -163,12 +163,14 @@ class Capacity(Component):
     def port_usage(self) -> dict[str, Any]:
         """Return its part of the status of the local addresses."""
         usage = self._trend.latest
-        fields = ("sessions", "busiest", "busiest_sessions", "ports")
         return {
             "full": [
                 {
                     "address": str(address.address),
-                    **{name: getattr(address, name) for name in fields},
+                    "sessions": address.sessions,
+                    "busiest": address.busiest,
+                    "busiest_sessions": address.busiest_sessions,
+                    "ports": address.ports,
                     "ports_used_ratio": round(address.ports_used_ratio, 4),
                 }
                 for address in usage.addresses
@@ -271,8 +273,7 @@ class Capacity(Component):
     def _has_unexplained_drops(self) -> bool:
         return self._failed_inserts > 0
 
-    async def _make_classifier(self) -> Classifier:
-        config = self._config
+    async def _service_index(self, config: Config) -> Owners:
         owners = self._owners
         if owners is None:
             owners, _ = await self._in_thread(partial(Owners.of_config, config, self._marks()))
@@ -282,6 +283,11 @@ class Capacity(Component):
                 known = set(owners.servers)
                 kept = {service: old for service, old in self._shortenings.items() if known >= set(service)}
                 self._set_shortenings(kept)
+        return owners
+
+    async def _make_classifier(self) -> Classifier:
+        config = self._config
+        owners = await self._service_index(config)
         if self._forwarder == IPVS:
             self._ipvs_timeouts = await self._dataplane.timeouts()
         self._possible_timeouts, _ = await self._in_thread(

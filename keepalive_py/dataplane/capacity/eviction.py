@@ -251,16 +251,16 @@ def relax(
                 expected_use[number] + added <= RELAXED_RATIO * all_counts[number].limit
                 for number, added in growth.items()
             )
-            if has_room:
-                for number, added in growth.items():
-                    expected_use[number] += added
-                if seconds == usual:
-                    del result[service]
-                # The effect of the new timeout shows only after that much time, so the next review waits for
-                # it.
-                else:
-                    result[service] = shortening._replace(seconds=seconds, review_at=now + seconds)
-                break
+            if not has_room:
+                continue
+            for number, added in growth.items():
+                expected_use[number] += added
+            if seconds == usual:
+                del result[service]
+            else:
+                # The new timeout shows its effect only after that much time.
+                result[service] = shortening._replace(seconds=seconds, review_at=now + seconds)
+            break
     return result
 
 

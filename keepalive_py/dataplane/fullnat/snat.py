@@ -36,7 +36,7 @@ from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import NfTables, NftablesMonitor
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.kernel_resources import REPLICATION_TABLE
-from keepalive_py.net import IPVS, Address, Protocol, family_of
+from keepalive_py.net import IPVS, Address, Family, Protocol, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -163,6 +163,11 @@ class SnatDataplane(Layer):
         async with self._lock:
             self._contents = await self._read_contents()
             lacking = self._sysctls.prepare({key.family for key in self._contents.services})
+        await self._add_local_addresses(table, lacking)
+        return table
+
+    async def _add_local_addresses(self, table: Table, lacking: Collection[Family]) -> None:
+        """Turn the NAT services of `inner` back into FULLNAT. The families `lacking` miss a sysctl."""
         time_slice = TimeSlice()
         combined = {}
         for key in self._fullnat_services.union(self._contents.services):
@@ -177,7 +182,6 @@ class SnatDataplane(Layer):
                 table[key] = known.entry
             await time_slice.checkpoint()
         self._combined = combined
-        return table
 
     def services_in_rules(self) -> Collection[ServiceKey]:
         return self._contents.services.keys()

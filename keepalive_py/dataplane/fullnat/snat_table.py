@@ -18,7 +18,7 @@ import hashlib
 import struct
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs import nft_expressions as rule
@@ -79,6 +79,19 @@ class Contents:
         return {key: tuple(sorted(pool, key=int)) for key, pool in pools.items()}
 
 
+class _CachedReading(NamedTuple):
+    foreign_changes: ChangeCount
+    contents: Contents
+
+
+class PlannedChange(NamedTuple):
+    """The contents after a change, and the objects that the change concerns."""
+
+    contents: Contents
+    old_objects: Objects
+    new_objects: Objects
+
+
 class SnatTable(NamedTable):
     """Reads and changes the table. The methods raise KernelError, WireError and OSError."""
 
@@ -88,7 +101,7 @@ class SnatTable(NamedTable):
 
     def __init__(self, namespace: str | None = None) -> None:
         super().__init__(FULLNAT_TABLE, namespace)
-        self._last_reading: tuple[ChangeCount, Contents] | None = None  # until our next transaction
+        self._last_reading: _CachedReading | None = None  # until our next transaction
 
     def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
         self._last_reading = None
@@ -102,10 +115,9 @@ class SnatTable(NamedTable):
         if self.monitor is None:
             return await self._read()
         changes = self.foreign_changes()
-        if self._last_reading is None or self._last_reading[0] != changes:
-            self._last_reading = (changes, await self._read())
-        _, contents = self._last_reading
-        return contents
+        if self._last_reading is None or self._last_reading.foreign_changes != changes:
+            self._last_reading = _CachedReading(changes, await self._read())
+        return self._last_reading.contents
 
     async def _read(self) -> Contents:
         chains = self.lookups()  # for each chain, the maps in which its rules look up
@@ -154,10 +166,7 @@ class SnatTable(NamedTable):
             self.transact([*self.replacement(), *self.codec.changes(old, new)], commit=False)
 
 
-def changed(
-    before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]
-) -> tuple[Contents, Objects, Objects]:
-    """Return the contents after a change, and the objects that it concerns before and after it."""
+def changed(before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]) -> PlannedChange:
     kinds = before.kinds.union(USUAL, (kind_of(key) for key in desired if desired[key]))
     after = Contents(kinds, dict(before.services), dict(before.snat_pools))
     old = _frame(before.kinds) if before.kinds else Objects()
@@ -180,7 +189,7 @@ def changed(
     for name in unused_pools:
         del after.snat_pools[name]
         old.chains[name] = Chain(())
-    return after, old, new
+    return PlannedChange(after, old, new)
 
 
 def _frame(kinds: Collection[Kind]) -> Objects:

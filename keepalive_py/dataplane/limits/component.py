@@ -10,7 +10,7 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
@@ -25,7 +25,7 @@ from keepalive_py.dataplane.limits.audit import Auditor
 from keepalive_py.dataplane.limits.connections import OpenConnections
 from keepalive_py.dataplane.limits.crowding import CrowdCounter, Crowding
 from keepalive_py.dataplane.limits.services import LimitedService, find_limited, shadowing
-from keepalive_py.dataplane.limits.table import LimitObjects, LimitTable
+from keepalive_py.dataplane.limits.table import LimitKey, LimitObjects, LimitTable
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
 from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -71,6 +71,19 @@ UNSEEN_COPIES: Final = (
 )
 
 
+class _TableInputs(NamedTuple):
+    services: list[LimitedService]
+    idle: rules.IdleTimes
+
+
+class _TableState(NamedTuple):
+    """What the rules have recorded. Services are given by their numbers."""
+
+    dropped_packets: dict[LimitKey, int]
+    lately_full: list[int]
+    learning: set[int]
+
+
 class ServiceLimits(Component):
     """Enforces `max_connections` and `max_connection_rate`.
 
@@ -106,14 +119,12 @@ class ServiceLimits(Component):
         self._numbers: dict[ServiceKey, int] = {}  # by the first key of each
         self._impossible: list[Problem] = []  # about the limits that cannot be enforced
         self._wanted = Objects()
-        self._wanted_for: tuple[list[LimitedService], rules.IdleTimes] | None = None
+        self._wanted_for: _TableInputs | None = None
         self._attempted = asyncio.Event()  # set once writing the table has succeeded or failed
         self._interruption = Interruption()
-        # These three are keyed by the number of the service and the keyword of the limit. They hold the
-        # kernel's drop counter at the last reading, the total since the start, and the time of the last drop.
-        self._in_kernel: dict[tuple[int, str], int] = {}
-        self._dropped = Counter[tuple[int, str]]()
-        self._dropped_at: dict[tuple[int, str], float] = {}
+        self._in_kernel: dict[LimitKey, int] = {}  # at the last reading
+        self._dropped = Counter[LimitKey]()  # since the start
+        self._dropped_at: dict[LimitKey, float] = {}
 
     async def review_reload(self, config: Config) -> list[Reason]:
         known = {service.keys for service in self._with_unseen_copies(self._config)}
@@ -176,17 +187,23 @@ class ServiceLimits(Component):
             possible = [service for service in services if service.number not in refused_numbers]
         if self._frees_places is None and any(map(_deletes_places, possible)):
             self._frees_places = await asyncio.to_thread(frees_deleted_elements)
-        # This kernel does not free the place of a closed TCP connection, so the count would be far too high.
-        # Drop `max_connections` for those services, and keep their rate limits.
         if self._frees_places is False:
-            for service in filter(_deletes_places, possible):
-                self._impossible.append(replace(KEPT_PLACES, where=str(service.keys[0])))
-            possible = [service for service in map(_without_places, possible) if service.vs.has_limits]
+            possible = self._disable_tcp_max_connections(possible)
         self._services = possible
         self._numbers = {service.keys[0]: service.number for service in self._services}
         # The warning about a limit ends with that limit.
         for counter, _ in former_limits.items() - _limits_of(self._services).items():
             self._dropped_at.pop(counter, None)
+
+    def _disable_tcp_max_connections(self, services: list[LimitedService]) -> list[LimitedService]:
+        """Keep only the rate limits of TCP services, and report that.
+
+        This is for a kernel that does not free the place of a closed connection, where the count would be far
+        too high.
+        """
+        for service in filter(_deletes_places, services):
+            self._impossible.append(replace(KEPT_PLACES, where=str(service.keys[0])))
+        return [service for service in map(_without_places, services) if service.vs.has_limits]
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
@@ -253,14 +270,15 @@ class ServiceLimits(Component):
         ipvs = await self._dataplane.timeouts() if self._in_ipvs else None
         timeouts = ipvs or config.global_defs.lvs_timeouts
         idle = rules.IdleTimes((timeouts and timeouts.tcp) or TCP_IDLE_TIME, udp_timeout(config, ipvs))
-        if self._wanted_for is None or self._wanted_for[0] is not services or self._wanted_for[1] != idle:
+        built_from = self._wanted_for
+        if built_from is None or built_from.services is not services or built_from.idle != idle:
             self._wanted = await asyncio.to_thread(
                 _build, config, services, idle, self._wanted, self._interruption, in_ipvs=self._in_ipvs
             )
-            self._wanted_for = (services, idle)
+            self._wanted_for = _TableInputs(services, idle)
         await self._table.write(self._wanted, config.global_defs.net_namespace_ipvs)
 
-    def _count(self, in_kernel: dict[tuple[int, str], int]) -> None:
+    def _count(self, in_kernel: dict[LimitKey, int]) -> None:
         for counter, packets in in_kernel.items():
             before = self._in_kernel.get(counter, 0)
             if packets != before:
@@ -300,7 +318,7 @@ def _has_sync_daemon(config: Config) -> bool:
     return any(True for _ in SYNC_DAEMON.places(config))
 
 
-def _limits_of(services: list[LimitedService]) -> dict[tuple[int, str], int]:
+def _limits_of(services: list[LimitedService]) -> dict[LimitKey, int]:
     return {
         (service.number, keyword): getattr(service.vs, keyword)
         for service in services
@@ -337,6 +355,6 @@ def _build(
     return wanted
 
 
-def _read_drops(table: NamedTable) -> tuple[dict[tuple[int, str], int], list[int], set[int]]:
+def _read_drops(table: NamedTable) -> _TableState:
     assert isinstance(table, LimitTable)
-    return table.dropped(), table.lately_full(), table.learning()
+    return _TableState(table.dropped(), table.lately_full(), table.learning())

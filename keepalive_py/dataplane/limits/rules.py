@@ -136,46 +136,66 @@ def table(
     for name in (LATELY_FULL, *CHURNING, CROWDED, RESERVED, LEARNING, *DROPPING.values()):
         built.sets[name] = Set((SLOT,), flags=EXPIRING)
     built.chains[UNLIMITED] = Chain((ACCEPT,))
-    # By service, the chain that gets each sort of packet:
-    admit: dict[ServiceKey, str] = {}  # the first packet of a connection
-    follow: dict[ServiceKey, str] = {}  # any packet of a client
-    proxied: dict[ServiceKey, str] = {}  # a packet that the SYN proxy sends
-    ended: dict[ServiceKey, str] = {}  # a FIN or RST on its way to the client
-    proving: dict[ServiceKey, str] = {}  # a SYN before it reaches the SYN proxy
-    stray: dict[ServiceKey, str] = {}  # a FIN or RST that conntrack finds invalid
+    chains = _ChainsByService()
     for service in services:
-        chains = _ServiceChains(built, service, idle, in_ipvs=in_ipvs)
-        admit.update(dict.fromkeys(service.keys, chains.admit))
-        follow.update(dict.fromkeys(service.keys, chains.follow))
-        if service.is_proxied:
-            proxied.update(dict.fromkeys(service.keys, chains.from_proxy))
-            proving.update(dict.fromkeys(service.keys, chains.prove))
-        if chains.ended and service.is_tracked:
-            stray.update(dict.fromkeys(service.keys, chains.follow))
-        if chains.ended:
-            ended.update(dict.fromkeys(service.keys, chains.ended))
+        chains.add(service, _ServiceChains(built, service, idle, in_ipvs=in_ipvs))
     passing = dict.fromkeys(exempt, UNLIMITED)
-
     if in_ipvs:
-        built.chains[BEFORE_IPVS] = Chain(_dispatch(built, "follow", follow | passing), Hooks.LIMITS_IPVS)
-        if proxied:
-            built.chains["from_proxy"] = Chain(_dispatch(built, "proxied", proxied), Hooks.LIMITS_PROXIED)
+        _add_ipvs_hooks(built, chains, passing)
     else:
-        admitting = _dispatch(built, "admit", admit | passing)
-        built.chains["before_balance"] = Chain(admitting, Hooks.LIMITS_BALANCE)
-        if proxied:
-            admitting = _dispatch(built, "proxied", admit | proxied | passing)
-        built.chains["before_balance_out"] = Chain(admitting, Hooks.LIMITS_BALANCE_OUT)
-        if proving or any(service.vs.max_connections for service in services):
-            following = _dispatch(built, "follow", follow | passing)
-            built.chains["requests"] = Chain(following, Hooks.LIMITS_REQUESTS)
-            built.chains["requests_out"] = Chain(following, Hooks.LIMITS_REQUESTS_OUT)
-    if ended:
-        built.chains["ends"] = Chain(tuple(_dispatch_ends(built, ended)))
+        _add_nftables_hooks(built, chains, passing, services)
+    if chains.ended:
+        built.chains["ends"] = Chain(tuple(_dispatch_ends(built, chains.ended)))
         is_end = rule.of_protocol(Protocol.TCP) + IS_LAST
         built.chains["replies"] = Chain((is_end + rule.jump("ends"),), Hooks.LIMITS_REPLIES)
-    _add_early(built, proving, stray, follow.keys() | passing.keys())
+    _add_early(built, chains.proving, chains.stray, chains.follow.keys() | passing.keys())
     return built
+
+
+class _ChainsByService:
+    """For each sort of packet, the name of the chain that handles it for each service."""
+
+    def __init__(self) -> None:
+        self.admit: dict[ServiceKey, str] = {}  # the first packet of a connection
+        self.follow: dict[ServiceKey, str] = {}  # any packet of a client
+        self.proxied: dict[ServiceKey, str] = {}  # a packet that the SYN proxy sends
+        self.ended: dict[ServiceKey, str] = {}  # a FIN or RST on its way to the client
+        self.proving: dict[ServiceKey, str] = {}  # a SYN before it reaches the SYN proxy
+        self.stray: dict[ServiceKey, str] = {}  # a FIN or RST that conntrack finds invalid
+
+    def add(self, service: LimitedService, chains: _ServiceChains) -> None:
+        self.admit.update(dict.fromkeys(service.keys, chains.admit))
+        self.follow.update(dict.fromkeys(service.keys, chains.follow))
+        if service.is_proxied:
+            self.proxied.update(dict.fromkeys(service.keys, chains.from_proxy))
+            self.proving.update(dict.fromkeys(service.keys, chains.prove))
+        if chains.ended and service.is_tracked:
+            self.stray.update(dict.fromkeys(service.keys, chains.follow))
+        if chains.ended:
+            self.ended.update(dict.fromkeys(service.keys, chains.ended))
+
+
+def _add_ipvs_hooks(built: Objects, chains: _ChainsByService, passing: dict[ServiceKey, str]) -> None:
+    built.chains[BEFORE_IPVS] = Chain(_dispatch(built, "follow", chains.follow | passing), Hooks.LIMITS_IPVS)
+    if chains.proxied:
+        built.chains["from_proxy"] = Chain(_dispatch(built, "proxied", chains.proxied), Hooks.LIMITS_PROXIED)
+
+
+def _add_nftables_hooks(
+    built: Objects,
+    chains: _ChainsByService,
+    passing: dict[ServiceKey, str],
+    services: Sequence[LimitedService],
+) -> None:
+    admitting = _dispatch(built, "admit", chains.admit | passing)
+    built.chains["before_balance"] = Chain(admitting, Hooks.LIMITS_BALANCE)
+    if chains.proxied:
+        admitting = _dispatch(built, "proxied", chains.admit | chains.proxied | passing)
+    built.chains["before_balance_out"] = Chain(admitting, Hooks.LIMITS_BALANCE_OUT)
+    if chains.proving or any(service.vs.max_connections for service in services):
+        following = _dispatch(built, "follow", chains.follow | passing)
+        built.chains["requests"] = Chain(following, Hooks.LIMITS_REQUESTS)
+        built.chains["requests_out"] = Chain(following, Hooks.LIMITS_REQUESTS_OUT)
 
 
 def _add_early(
@@ -272,7 +292,7 @@ class _ServiceChains:
         self._size = service.vs.max_connections
         self._unswept_time = unswept_time(self._size)
         self._has_flows = service.has_flow_sets
-        self._number = rule.next_number(1, service.number)  # loads the service's number as the key of a set
+        self._number = rule.next_number(1, service.number)
         self._add_sets()
         self.ended = ""
         if self._size and service.has(Protocol.TCP):
@@ -314,6 +334,12 @@ class _ServiceChains:
             if self._has_flows:
                 self._built.sets[self._flows(family)] = Set(ends, flags=EXPIRING, size=MAX_FLOWS)
 
+    def _service_is_in(self, set_name: str) -> bytes:
+        return self._number + rule.is_in(set_name)
+
+    def _add_service_to(self, set_name: str, seconds: float) -> bytes:
+        return self._number + rule.keep_in(set_name, seconds)
+
     def _open(self, family: Family) -> str:
         return open_set(self._service, family, self._idle)
 
@@ -324,7 +350,7 @@ class _ServiceChains:
         """Yield the rules that drop new SYNs while the service is in DROPPING."""
         yield IS_KNOWN + ACCEPT
         for keyword, name in DROPPING.items():
-            yield self._number + rule.is_in(name) + self._number + rule.count_in(COUNTERS[keyword]) + DROP
+            yield self._service_is_in(name) + self._number + rule.count_in(COUNTERS[keyword]) + DROP
         yield ACCEPT
 
     def _deferral(self) -> Iterator[bytes]:
@@ -362,7 +388,7 @@ class _ServiceChains:
         steps = []
         for name, (rate, size) in zip(CHURNING, self._churn_buckets(), strict=True):
             overflows = rule.over_rate(rate, size) if size else b""
-            steps.append(overflows + self._number + rule.keep_in(name, self._unswept_time))
+            steps.append(overflows + self._add_service_to(name, self._unswept_time))
         return b"".join(steps)
 
     def _free(self, family: Family, ends: bytes) -> Iterator[bytes]:
@@ -373,7 +399,7 @@ class _ServiceChains:
         """Return the end of a rule that drops a packet, and counts it for the limit `keyword`."""
         note = b""
         if self._service.is_proxied:
-            note = self._number + rule.keep_in(DROPPING[keyword], DROPPING_TIME)
+            note = self._add_service_to(DROPPING[keyword], DROPPING_TIME)
         return note + self._number + rule.count_in(COUNTERS[keyword]) + DROP
 
     def _exemption(self) -> Iterator[bytes]:
@@ -391,7 +417,7 @@ class _ServiceChains:
         if rate := service.vs.max_connection_rate:
             yield rule.over_rate(rate, max(MIN_BURST, rate)) + self._count_drop("max_connection_rate")
         if service.has(Protocol.TCP) and self._size:
-            yield self._number + rule.is_in(RESERVED) + self._count_drop("max_connections")
+            yield self._service_is_in(RESERVED) + self._count_drop("max_connections")
         for family in service.families:
             if service.has(Protocol.TCP) and self._size:
                 yield self._take_tcp(family, self._open(family)) + self._accept
@@ -405,7 +431,7 @@ class _ServiceChains:
         if not self._size:
             yield self._accept
             return
-        yield self._number + rule.keep_in(LATELY_FULL, FULL_TIME)
+        yield self._add_service_to(LATELY_FULL, FULL_TIME)
         if service.has(Protocol.TCP):
             yield from self._admission_without_place()
         yield self._count_drop("max_connections")
@@ -421,9 +447,9 @@ class _ServiceChains:
         let_pass = rule.jump(self._add_chain("pass", [*notes, self._accept]))
         allowances = [rule.within_rate(rate, 2 * size) for rate, size in self._churn_buckets()[1:]]
         unbounded = b""
-        yield self._number + rule.is_in(CROWDED) + self._count_drop("max_connections")
+        yield self._service_is_in(CROWDED) + self._count_drop("max_connections")
         for name, allowance in zip(CHURNING, [*allowances, unbounded], strict=True):
-            yield self._number + rule.is_in(name) + allowance + let_pass
+            yield self._service_is_in(name) + allowance + let_pass
 
     def _take_tcp(self, family: Family, name: str) -> bytes:
         """Return the expressions that give a TCP connection a place in the set `name`, for HALF_OPEN_TIME.
@@ -491,7 +517,7 @@ class _ServiceChains:
         """
         is_open = rule.only(family, Protocol.UDP)
         if self._has_flows:
-            yield is_open + self._number + rule.is_in(LEARNING) + self._note_flow(family)
+            yield is_open + self._service_is_in(LEARNING) + self._note_flow(family)
             is_open += (
                 rule.load(*rule.ENDS[family]) + rule.is_in(self._flows(family)) + self._note_flow(family)
             )

@@ -21,7 +21,7 @@ import errno
 import struct
 from collections.abc import Callable, Collection, Mapping, Sequence
 from itertools import islice
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.limits import inheritance, rules
@@ -33,6 +33,7 @@ from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, MEMBER, Objects
 from keepalive_py.kernel.codecs.nft_steps import batches, singly
 
 T = TypeVar("T")
+LimitKey = tuple[int, str]  # the number of a service, and the keyword of one of its limits
 
 NUMBER: Final = struct.Struct("=I")  # of a service, as a key
 MAX_RESERVED: Final = 1 << 16  # places of a new set for which the kernel reserves memory, some 32 bytes each
@@ -46,6 +47,14 @@ class LimitObjects(Objects):
 
     connections: OpenConnections | None = field(default=None, compare=False)
     inputs: object = field(default=None, compare=False)  # from which its rules were built
+
+
+class _NewSets(NamedTuple):
+    """The sets that one repair has filled."""
+
+    names: set[str]
+    reading: Reading[Members]
+    learning_services: set[int]
 
 
 class LimitTable(TimeoutTable):
@@ -70,7 +79,15 @@ class LimitTable(TimeoutTable):
             return False
         if self.is_intact():
             return False
-        connections = wanted.connections
+        expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
+        filled = self._fill_new_sets(wanted, wanted.connections, expiring)
+        has_changed = super().repair()  # from now on, the rules use the new sets
+        if filled.names:
+            self._catch_up_sets(wanted, wanted.connections, filled)
+        self._filled = expiring
+        return has_changed
+
+    def _fill_new_sets(self, wanted: Objects, connections: OpenConnections, expiring: set[str]) -> _NewSets:
         found = self.listing()
         heirs = inheritance.with_noted_flows(self, found, wanted, connections) if self._is_start else []
         present = self.reusable(found, wanted)
@@ -79,7 +96,6 @@ class LimitTable(TimeoutTable):
         else:
             self._filled &= present.sets.keys()
         # Read the elements for the new sets: from the kernel's connections, and for heirs from the old table.
-        expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
         new_sets = expiring - self._filled
         before = connections.read(new_sets) if new_sets else Reading[Members]({})
         partly_read = [service for service in heirs if service.number in before.incomplete]
@@ -97,19 +113,18 @@ class LimitTable(TimeoutTable):
         for name, listed in before.sets.items():
             members = inherited.get(name, {}) | listed
             self._add(name, dict(islice(members.items(), wanted.sets[name].size)))
+        return _NewSets(new_sets, before, learners)
 
-        # Write the rules, and then catch up with the connections that began or ended meanwhile.
-        has_changed = super().repair()
-        if new_sets:
-            after = connections.read(new_sets)
-            unread = _place_sets(connections, after.incomplete)
-            for name in new_sets - unread:
-                # Sets of places have the limit as their size, and sets of flows have MAX_FLOWS.
-                is_quota = wanted.sets[name].size != rules.MAX_FLOWS
-                self._catch_up(name, before.sets[name], after.sets[name], is_quota=is_quota)
-            self.free(rules.LEARNING, set(map(NUMBER.pack, learners - after.incomplete)))
-        self._filled = expiring
-        return has_changed
+    def _catch_up_sets(self, wanted: Objects, connections: OpenConnections, filled: _NewSets) -> None:
+        """Account for the connections that began or ended before the rules were written."""
+        new_sets, before, learners = filled
+        after = connections.read(new_sets)
+        unread = _place_sets(connections, after.incomplete)
+        for name in new_sets - unread:
+            # Sets of places have the limit as their size, and sets of flows have MAX_FLOWS.
+            is_quota = wanted.sets[name].size != rules.MAX_FLOWS
+            self._catch_up(name, before.sets[name], after.sets[name], is_quota=is_quota)
+        self.free(rules.LEARNING, set(map(NUMBER.pack, learners - after.incomplete)))
 
     def _learning_periods(self, learners: set[int], heirs: set[int], seconds: int) -> Members:
         """Return the elements for LEARNING. The `heirs` only finish a period that is under way."""
@@ -227,8 +242,8 @@ class LimitTable(TimeoutTable):
                 if error.errno != errno.ENFILE:
                     raise
 
-    def dropped(self) -> dict[tuple[int, str], int]:
-        """Return the dropped packets by the number of the service, and the keyword."""
+    def dropped(self) -> dict[LimitKey, int]:
+        """Return the dropped packets of each limit."""
         return {
             (NUMBER.unpack(key)[0], keyword): packets
             for keyword, name in rules.COUNTERS.items()

@@ -184,16 +184,7 @@ class DestinationNat:
         before = {key: known[key].entry for key in keys if key in known}
         after, refusals = _try_steps(before, steps)
         errors = table.change({key: after.get(key) for key in keys})
-
-        # Note the changes that leave stale connections behind.
-        for key in keys.keys() - errors.keys():
-            if key in before:
-                kept = after[key].destinations if key in after else {}
-                self._removed.update(
-                    (key, server) for server in before[key].destinations if server not in kept
-                )
-            elif key in after and key.protocol is Protocol.UDP:
-                self._added.add(key)
+        self._queue_for_sweep(keys.keys() - errors.keys(), before, after)
 
         # If the kernel has refused a service, all its steps have failed.
         if errors:
@@ -202,6 +193,17 @@ class DestinationNat:
                     hint = f"needs {table.needs}" if error.errno == errno.ENOENT else error.hint
                     refusals.setdefault(index, StepError(step, error.errno, hint))
         return [refusals[index] for index in sorted(refusals)]
+
+    def _queue_for_sweep(self, changed: Collection[ServiceKey], before: Table, after: Table) -> None:
+        """Note the changes that leave stale connections behind."""
+        for key in changed:
+            if key in before:
+                kept = after[key].destinations if key in after else {}
+                self._removed.update(
+                    (key, server) for server in before[key].destinations if server not in kept
+                )
+            elif key in after and key.protocol is Protocol.UDP:
+                self._added.add(key)
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         _, refusals = _try_steps({}, diff(table, {}))

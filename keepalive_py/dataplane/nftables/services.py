@@ -311,19 +311,26 @@ def _add_persistence(placed: PlacedService, built: Objects) -> list[bytes]:
             usable = filter(client_map.takes, sorted(targets(placed)))
             built.elements[usable_set] = dict.fromkeys(usable, MEMBER)
             remember_rules.append(rule.load(*target_layout) + rule.is_in(usable_set) + remember)
-        # The other two forms are those of earlier releases, which `reading` must recognize.
-        elif len(client_maps) == 1:
+        elif len(client_maps) == 1:  # as earlier releases wrote it, which `reading` must recognize
             remember_rules.append(remember)
         else:
-            for server in placed.entry.destinations:
-                if bool(server.port) == with_port:
-                    is_to_server = rule.load(address_field) + rule.compare(server.address.packed)
-                    remember_rules.append(is_to_server + remember)
+            remember_rules += _legacy_remember_rules(placed, address_field, remember, with_port=with_port)
 
     chain_name = f"remember_{placed.number}"
     built.chains[chain_name] = _chain(service.key, remember_rules)
     built.elements[kind.persistent] = {kind.encode(service.key): (chain_name, "")}
     return lookup_rules
+
+
+def _legacy_remember_rules(
+    placed: PlacedService, address_field: rule.Field, remember: bytes, *, with_port: bool
+) -> list[bytes]:
+    """Return the rules of earlier releases for a service with several client maps: one for each server."""
+    return [
+        rule.load(address_field) + rule.compare(server.address.packed) + remember
+        for server in placed.entry.destinations
+        if bool(server.port) == with_port
+    ]
 
 
 # ------------------------------------------------------------ settings as comments

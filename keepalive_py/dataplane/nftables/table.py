@@ -7,32 +7,25 @@ Terms (`services` shows the layout of the table):
 
 - The frame is the chains and sets that all services share (`kernel.codecs.nft_frame`).
 - A kind is a class of services with the same form of key, such as TCP over IPv4 with a port.
-- A target is the encoded address and port of a real server.
-- A client is an element of a persistence map: a client's address, its target, and the time until it expires.
-  Packets add and renew these elements in the kernel, also while this module changes them.
-- A client is *parked* while its server has weight 0: it is taken out of the kernel's map, and kept here in
-  case the server returns.
 - Orphans are objects in the table that belong to no service. The next transaction deletes them.
 """
 
 from __future__ import annotations
 
-import contextlib
 import errno
-import time
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from ipaddress import IPv4Address
 from itertools import count
-from typing import Final, TypeVar
+from typing import Final
 
 from keepalive_py.dataplane.nftables import services
-from keepalive_py.dataplane.nftables.former_clients import Client, FormerClients
+from keepalive_py.dataplane.nftables.counter_pruning import CounterValues, encode_pruning
+from keepalive_py.dataplane.nftables.persistence import Change, PersistentClients
 from keepalive_py.dataplane.nftables.reading import Contents, contents_of
 from keepalive_py.dataplane.nftables.services import PlacedService
 from keepalive_py.errors import FeatureMissing, KernelError
-from keepalive_py.kernel.codecs.nft_expressions import length_of
-from keepalive_py.kernel.codecs.nft_frame import Kind, frame, kind_of
-from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, Elements, Objects
+from keepalive_py.kernel.codecs.nft_frame import frame, kind_of
+from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.codecs.nft_steps import batches
 from keepalive_py.kernel.nft_socket import ChangeCount
 from keepalive_py.kernel.nft_table import NamedTable
@@ -41,16 +34,10 @@ from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
 
 FEATURE: Final = "NAT by nftables"
-MAX_ATTEMPTS: Final = 3  # for work on sets that packets or the kernel change at the same time
+MAX_ATTEMPTS: Final = 3  # for listings of sets that the kernel resizes at the same time
 SLOT_BYTES: Final = 280  # what one slot of a service adds to a transaction, with a share of the rules
 MAX_CLIENT_MESSAGES: Final = 4  # messages with clients that go into the transaction of their services
 NOTHING: Final = Objects()
-
-T = TypeVar("T")
-Change = tuple[ServiceKey, PlacedService | None]  # None: remove the service
-CounterValues = dict[bytes, tuple[int, int]]  # packets and bytes, by the key of a set's element
-# By the address of a client: its target, and the monotonic time at which its persistence expires.
-ParkedClients = dict[bytes, tuple[bytes, float]]
 
 
 class ServiceTable(NamedTable):
@@ -64,14 +51,12 @@ class ServiceTable(NamedTable):
     def __init__(self, namespace: str | None = None) -> None:
         super().__init__(SERVICES_TABLE, namespace)
         self.is_writer = False  # if set, `read` may write: it restores clients after a ruleset was loaded
-        self._namespace = namespace
+        self._clients = PersistentClients(self, self._write, namespace)
         self._contents = Contents()
         self._is_read = False
         # The count of other programs' changes at the last reading. None forces a new reading.
         self._read_at: ChangeCount | None = None
         self._free_numbers: Iterator[int] = count()
-        # Clients that were taken out of the kernel's maps because their server has weight 0.
-        self._parked: dict[ServiceKey, ParkedClients] = {}
 
     def check(self) -> None:
         """Have the kernel check a table without creating it. Raises FeatureMissing, KernelError."""
@@ -112,7 +97,7 @@ class ServiceTable(NamedTable):
         self._read_at = changes
         self._is_read = True
         if listing.is_loaded and self.is_writer:
-            self._restore_clients()
+            self._clients.restore(contents)
         return contents
 
     def remove(self) -> None:
@@ -142,7 +127,7 @@ class ServiceTable(NamedTable):
         if self.contents.services and not self.contents.has_shortcuts:
             self._commit([])  # only the frame changes
         for placed in self.contents.services.values():
-            self._raise_timeouts(placed)
+            self._clients.raise_timeouts(placed)
 
     # ------------------------------------------------------------ transactions
 
@@ -175,7 +160,7 @@ class ServiceTable(NamedTable):
         """
         messages = self._encode(batch)
         # The first clients go into the same transaction as their services. The rest follow separately.
-        client_messages = list(self._encode_former_clients(batch))
+        client_messages = list(self._clients.encode_former(batch, self._contents))
         try:
             self._write([*messages, *client_messages[:MAX_CLIENT_MESSAGES]])
         except KernelError as error:
@@ -185,9 +170,9 @@ class ServiceTable(NamedTable):
                 return {key: error for key, _ in batch}
             middle = len(batch) // 2
             return self._commit(batch[:middle]) | self._commit(batch[middle:])
-        self._write_clients(client_messages[MAX_CLIENT_MESSAGES:])
+        self._clients.write_each(client_messages[MAX_CLIENT_MESSAGES:])
         replaced = self._update_contents(batch)
-        self._update_clients(batch, replaced)
+        self._clients.update(batch, replaced)
         return {}
 
     def _update_contents(self, batch: list[Change]) -> list[tuple[PlacedService, PlacedService]]:
@@ -256,218 +241,9 @@ class ServiceTable(NamedTable):
             hint = "raise net.core.wmem_max" if error.errno == errno.EMSGSIZE else ""
             raise KernelError("change the nf_tables table", error.errno or errno.EIO, hint) from None
 
-    # ------------------------------------------------------------ persistent clients
-
-    def _update_clients(
-        self, batch: list[Change], replaced: list[tuple[PlacedService, PlacedService]]
-    ) -> None:
-        """Adapt the persistence maps to a committed batch. `replaced` is the result of `_update_contents`."""
-        for old, new in replaced:
-            if old.entry.service.persistence_timeout < new.entry.service.persistence_timeout:
-                self._raise_timeouts(new)
-        for old, new in replaced:
-            if new.entry.service.persistence_timeout and services.targets(old) - services.targets(new):
-                self._park_clients(new)
-        for key, placed in batch:
-            parked = self._parked.pop(key, None)
-            if parked and placed and placed.entry.service.persistence_timeout:
-                self._unpark_clients(placed, parked)
-
-    def _encode_former_clients(self, batch: list[Change]) -> Iterator[bytes]:
-        """Yield the messages that fill the new persistence maps of a batch with the clients known so far."""
-        former = FormerClients(self._namespace)
-        for key, new in batch:
-            if new is None or not new.entry.service.persistence_timeout:
-                continue
-            old = self._contents.services.get(key)
-            if old is None:  # a flush may have removed the service with its clients
-                yield from self._encode_clients(new, former.of(new))
-            elif not old.has_port_maps:  # an earlier release kept the clients of all ports in one map
-                yield from self._encode_clients(new, self.expiring(old.client_maps()[0].name))
-
-    def _encode_clients(self, placed: PlacedService, clients: list[Client]) -> Iterator[bytes]:
-        """Yield the messages that add each client to the map that takes its target."""
-        seconds = placed.entry.service.persistence_timeout
-        for client_map in placed.client_maps():
-            elements = [
-                (address, target.removesuffix(client_map.port), ms_left)
-                for address, target, ms_left in clients
-                if client_map.takes(target)
-            ]
-            yield from self.codec.add_expiring(client_map.name, elements, seconds)
-
-    def _write_clients(self, messages: Iterable[bytes]) -> None:
-        """Send each message as its own transaction, and ignore failures.
-
-        A message fails if one of its clients has connected meanwhile and got another server. That must not
-        stop the other messages.
-        """
-        for message in messages:
-            with contextlib.suppress(KernelError):
-                self._write([message])
-
-    def _remove_clients(self, map_name: str, clients: list[Client], *more_messages: bytes) -> None:
-        """Delete clients from a map, and send `more_messages` in the same transaction."""
-        elements: Elements = {address: (target, "") for address, target, _ in clients}
-        # Deleting a client that has just expired would fail, so the transaction adds all of them first.
-        addition = self.codec.add_elements(map_name, elements)
-        deletion = self.codec.delete_elements(map_name, elements)
-        try:
-            self._write([*addition, *deletion, *more_messages])
-        except KernelError as error:
-            # These errors mean that a client has expired, and already has another server.
-            if error.errno not in (errno.EBUSY, errno.EEXIST, errno.ENOENT):
-                raise
-
-    def _raise_timeouts(self, placed: PlacedService) -> None:
-        """Delete and add again the clients whose timeout is below the service's persistence_timeout.
-
-        An element keeps the timeout with which it was added. If packets renew it beyond that timeout, a saved
-        ruleset cannot be loaded (see `nft_expressions.keep_in`).
-        """
-        seconds = placed.entry.service.persistence_timeout
-        for client_map in placed.client_maps():
-            for _ in range(MAX_ATTEMPTS):
-                clients = self.expiring(client_map.name, below=seconds)
-                if not clients:
-                    break
-                for chunk in _chunks(clients):
-                    addition = self.codec.add_expiring(client_map.name, chunk, seconds)
-                    self._remove_clients(client_map.name, chunk, *addition)
-
-    def _restore_clients(self) -> None:
-        """After a saved ruleset was loaded, replace its outdated clients with the current ones."""
-        former = FormerClients(self._namespace)
-        for placed in self._contents.services.values():
-            client_maps = placed.client_maps()
-            if not client_maps:
-                continue
-            clients = former.of(placed)
-            if not clients:
-                continue
-            # The maps are emptied in the first transaction that succeeds.
-            flushes = [self.codec.flush(client_map.name) for client_map in client_maps]
-            for message in self._encode_clients(placed, clients):
-                with contextlib.suppress(KernelError):  # a client has got another server meanwhile
-                    self._write([*flushes, message])
-                    flushes = []
-
-    def _park_clients(self, placed: PlacedService) -> None:
-        """Move the clients of servers that were removed or have weight 0 from the kernel's maps to `_parked`.
-        Their next connection then gets another server."""
-        for client_map in placed.client_maps():
-            usable = {
-                target.removesuffix(client_map.port)
-                for target in services.targets(placed)
-                if client_map.takes(target)
-            }
-            for _ in range(MAX_ATTEMPTS):
-                stale = [
-                    (address, target, ms_left)
-                    for address, target, ms_left in self.expiring(client_map.name)
-                    if target not in usable
-                ]
-                if not stale:
-                    break
-                parked = self._parked.setdefault(placed.entry.service.key, {})
-                now = time.monotonic()
-                for address, target, ms_left in stale:
-                    parked[address] = (target + client_map.port, now + ms_left / 1000)
-                for chunk in _chunks(stale):
-                    self._remove_clients(client_map.name, chunk)
-
-    def _unpark_clients(self, placed: PlacedService, parked: ParkedClients) -> None:
-        """Give parked clients back to a server that has a weight again, as IPVS does. A client that has
-        connected meanwhile keeps its new server."""
-        service = placed.entry.service
-        usable = services.targets(placed)
-        now = time.monotonic()
-        all_targets = {services.target_of(service.key, server) for server in placed.entry.destinations}
-        still_parked: ParkedClients = {}
-        returning: list[Client] = []
-        for address, (target, expires_at) in parked.items():
-            if target in usable:
-                ms_left = int(1000 * min(expires_at - now, service.persistence_timeout))
-                if ms_left > 0:
-                    returning.append((address, target, ms_left))
-            elif target in all_targets and expires_at > now:
-                still_parked[address] = (target, expires_at)
-        self._parked[service.key] = still_parked
-        if not returning:
-            return
-        for _ in range(MAX_ATTEMPTS):
-            in_kernel: set[bytes] = set()
-            for client_map in placed.client_maps():
-                in_kernel.update(self.elements(client_map.name))
-            returning = [
-                (address, target, ms_left)
-                for address, target, ms_left in returning
-                if address not in in_kernel
-            ]
-            if not returning:
-                break
-            self._write_clients(self._encode_clients(placed, returning))
-
-    # ------------------------------------------------------------ counters
-
     def prune_counters(
         self, counters: Mapping[str, CounterValues], spared: Collection[tuple[ServiceKey, Endpoint]]
     ) -> None:
-        """Delete the counters of services and servers that were removed.
-
-        The key of a counter is the service, then the server, and for packets then the direction. A service's
-        totals must include its removed servers, so their counts are added to a counter whose server is all
-        zeros.
-
-        `counters` has the elements of each set, as the caller has read them. The counters of the `spared`
-        servers are kept, because they may have grown since that reading.
-        """
-        for kind in self.contents.kinds:
-            kept = self._counters_to_keep(kind, spared)
-            for set_name in (kind.connections, kind.packets):
-                self._prune_counter_set(kind, set_name, counters.get(set_name, {}), kept)
-
-    def _counters_to_keep(self, kind: Kind, spared: Collection[tuple[ServiceKey, Endpoint]]) -> set[bytes]:
-        """Return the keys, without a direction, of the counters of one kind that are still needed."""
-        key_length = length_of(kind.counted)  # it cuts off a server's port if the kind does not count by port
-        kept = set()
-        for service, placed in self.contents.services.items():
-            if kind_of(service) is not kind:
-                continue
-            prefix = kind.encode(service)
-            kept.add(prefix.ljust(key_length, b"\0"))  # the sum of the removed servers
-            for server in placed.entry.destinations:
-                kept.add((prefix + services.target_of(service, server))[:key_length])
-        for service, server in spared:
-            if kind_of(service) is kind:
-                kept.add((kind.encode(service) + services.target_of(service, server))[:key_length])
-        return kept
-
-    def _prune_counter_set(
-        self, kind: Kind, set_name: str, counters: CounterValues, kept: set[bytes]
-    ) -> None:
-        """Delete the counters of one set that are not `kept`, and add them to the sums of their services."""
-        server_start = kind.key_length
-        server_end = length_of(kind.counted)
-        zero_server = bytes(server_end - server_start)
-        stale = [key for key in counters if key[:server_end] not in kept]
-        for chunk in _chunks(stale):
-            sums: CounterValues = {}
-            for key in chunk:
-                sum_key = key[:server_start] + zero_server + key[server_end:]
-                if sum_key[:server_end] not in kept:  # the whole service was removed
-                    continue
-                sum_packets, sum_octets = sums.get(sum_key) or counters.get(sum_key, (0, 0))
-                packets, octets = counters[key]
-                sums[sum_key] = (sum_packets + packets, sum_octets + octets)
-            # A sum that exists is replaced: deleted, and added with its new value.
-            old_sums = [sum_key for sum_key in sums if sum_key in counters]
-            deletion = self.codec.delete_elements(set_name, chunk + old_sums)
-            self._write([*deletion, *self.codec.add_counters(set_name, sums)])
-            counters.update(sums)  # the next chunk adds to them
-
-
-def _chunks(elements: list[T]) -> Iterator[list[T]]:
-    """Split elements into lists of at most MAX_ELEMENTS."""
-    for start in range(0, len(elements), MAX_ELEMENTS):
-        yield elements[start : start + MAX_ELEMENTS]
+        """Delete the counters of services and servers that were removed; see `counter_pruning`."""
+        for transaction in encode_pruning(self.codec, self.contents, counters, spared):
+            self._write(transaction)

@@ -10,7 +10,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TypeVar
 
-from keepalive_py.kernel.codecs.nft_objects import MAX_ELEMENTS, SET_ANONYMOUS, Chain, Objects, TableCodec
+from keepalive_py.kernel.codecs.nft_objects import (
+    MAX_ELEMENTS,
+    SET_ANONYMOUS,
+    Chain,
+    Objects,
+    TableCodec,
+)
 
 T = TypeVar("T")
 Step = Sequence[bytes]
@@ -104,3 +110,9 @@ def _change_elements(codec: TableCodec, name: str, old: Objects, new: Objects) -
     old_ranges = Objects(ranges={name: old.ranges.get(name, {})})
     new_ranges = Objects(ranges={name: new.ranges.get(name, {})})
     yield from singly(codec.changes(old_ranges, new_ranges))
+
+
+def element_chunks(elements: list[T]) -> Iterator[list[T]]:
+    """Split elements into lists of at most MAX_ELEMENTS."""
+    for start in range(0, len(elements), MAX_ELEMENTS):
+        yield elements[start : start + MAX_ELEMENTS]
