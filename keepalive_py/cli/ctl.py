@@ -14,7 +14,7 @@ import importlib
 import io
 import os
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from keepalive_py import __version__
@@ -316,9 +316,15 @@ def argument_parser(word: str = "", second: str = "") -> argparse.ArgumentParser
     parser.add_argument(
         "--checks-only", action=UseChecksOnly, nargs=0, help="ask your `keepalive-py --checks-only`"
     )
+    add_commands(parser, commands(word, second))
+    return parser
+
+
+def add_commands(parser: Parser, selected: Iterable[Command]) -> None:
+    """Give each command a parser: at the top (`status`), in a group (`config check`), or below a command."""
     top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
-    for command in commands(word, second):
+    for command in selected:
         group, _, name = command.name.rpartition(" ")
         if group in GROUPS and group not in groups:  # the first command of its group
             outer, _, group_name = group.rpartition(" ")
@@ -335,7 +341,6 @@ def argument_parser(word: str = "", second: str = "") -> argparse.ArgumentParser
             command_parser = parent.add_parser(name, help=command.help, description=sentence(command.help))
         command.arguments(command_parser)
         command_parser.set_defaults(run=command.run, works_on_host=command.name.split()[0] in HOST_COMMANDS)
-    return parser
 
 
 def sentence(text: str) -> str:

@@ -128,12 +128,16 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
         return EXIT_OK
     except ConflictError as error:
         log.event(str(error), is_error=True)
-        if not (options.log_console and options.foreground):
+        if not logs_to_stderr(options):
             print(f"keepalive-py: {error}", file=sys.stderr)
         return EXIT_TABLE_MANAGED
     if status != EXIT_OK:
         tell_terminal(options, starter, status, log_setup.OUTPUTS.last_error)
     return status
+
+
+def logs_to_stderr(options: Options) -> bool:
+    return options.log_console and options.foreground
 
 
 def tell_terminal(options: Options, starter: Starter | None, status: int, reason: str) -> None:
@@ -143,7 +147,7 @@ def tell_terminal(options: Options, starter: Starter | None, status: int, reason
         message += "\n  hint: --checks-only tries a file without root"
     if starter is not None and starter.awaits_result:
         starter.finish(status, message)
-    elif os.isatty(2) and not (options.log_console and options.foreground):
+    elif os.isatty(2) and not logs_to_stderr(options):
         print(message, file=sys.stderr)
 
 
@@ -162,7 +166,7 @@ def with_absolute_paths(options: Options) -> Options:
 
 def reject(options: Options, ready: LoadedConfig) -> int:
     """Report the errors, also to the terminal if the log goes elsewhere."""
-    if not (options.log_console and options.foreground):
+    if not logs_to_stderr(options):
         print_diagnostics(ready.diagnostics, sys.stderr)
     status = ready.exit_status_at_start
     log.event(f"Cannot run the configuration, exit status {status}", is_error=True)
@@ -198,12 +202,8 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
             held.append(PidFile(path))
         refuse_second_manager(managers)
         files = with_free_control_socket(options, files)
-        # After an upgrade in place, this process is the former daemon, and must not fork again.
-        if upgrade.IS_SUCCESSOR:
-            if not options.foreground:
-                os.chdir("/")
-        elif not options.foreground:
-            starter = starter or leave_starter()
+        if not options.foreground:
+            starter = go_into_background(starter)
         write_pid(held, os.getpid())
         if starter is not None:
             starter.detach(awaits_result=os.isatty(2) and options.role == "balancer")
@@ -222,6 +222,14 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
     finally:
         for pid_file in held:
             pid_file.remove()
+
+
+def go_into_background(starter: Starter | None) -> Starter | None:
+    # After an upgrade in place, this process is the former daemon, and must not fork again.
+    if upgrade.IS_SUCCESSOR:
+        os.chdir("/")
+        return starter
+    return starter or leave_starter()
 
 
 def hold_pid_file(held: list[PidFile], path: str) -> None:

@@ -1,6 +1,12 @@
 """`keepalive-ctl completion`: complete command lines in bash and zsh.
 
 The script has a word list for each command, taken from the parsers. An argument that has no list is a file.
+The lists are the branches of one `case`. Its key is the command so far, and after a `|` the option that
+awaits a value:
+
+    " config") echo "--help check diff ..." ;;
+    " config check|--format") echo "text json sarif github checkstyle" ;;
+    " config check|--template") echo "<files>" ;;
 """
 
 from __future__ import annotations

@@ -2,23 +2,25 @@
 behind.
 
 The tests are in the package `diagnosis`. This file selects what to examine, combines the reports with the
-daemon's own problems, and prints the result as a monitoring plugin does: a summary line, the details, and an
-exit status. A gap is something that could not be examined. Gaps make the result "unknown" unless a problem
-was found.
+daemon's own problems (`doctor_conclusion`), and prints the result as a monitoring plugin does: a summary
+line, the details, and an exit status. A gap is something that could not be examined. Gaps make the result
+"unknown" unless a problem was found.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
+from keepalive_py.cli.commands.doctor_conclusion import conclude, main_cause, problems_in, remove_disproved
+from keepalive_py.cli.commands.doctor_output import all_clear, as_json, lines
 from keepalive_py.cli.running_config import Reading, read_running
-from keepalive_py.cli.terminal import Colorizer, pluralize
+from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.blocks.toa import Toa, ToaModule
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -27,7 +29,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.daemon.status.selection import is_service, parse_name
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.report import Finding, Outcome, Report, first_cause
+from keepalive_py.diagnosis.report import Report
 from keepalive_py.diagnosis.services import Server, services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
@@ -36,43 +38,20 @@ from keepalive_py.net import Endpoint, Protocol, parse_address
 from keepalive_py.pools.members import Member, fill_pools
 from keepalive_py.pools.members import source_of as pool_source
 from keepalive_py.printable import printable
-from keepalive_py.problem import Problem, Severity, server_in
+from keepalive_py.problem import Problem
 from keepalive_py.system.options import DEFAULT_CONFIG
 
 if TYPE_CHECKING:
-    from keepalive_py.diagnosis.doctor import Examination
+    from keepalive_py.diagnosis.doctor import DaemonView, Examination
     from keepalive_py.diagnosis.real_server import Role
 
 Row = dict[str, Any]
 
 EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
-COLOURS: Final = {Outcome.OK: "green", Outcome.WARNING: "yellow", Outcome.CRITICAL: "red"}
 MAX_TIMEOUT: Final = 60.0
 # Seconds to wait for the traffic of any client, and of the client that --client names.
 WAIT = 3.0
 WAIT_FOR_NAMED = 30.0
-# Kinds of problems that the daemon infers from the host's settings alone. The doctor drops the daemon's
-# reports of these, because it makes the same tests and can also weigh them against the clients' traffic.
-WEIGHED_KINDS: Final = frozenset((
-    "forwarding_off", "firewall_drops", "no_route", "not_on_link", "address_missing", "address_hidden",
-))  # fmt: skip
-# For each VRRP problem, the kinds of problems that it causes in a service's report. These are removed from
-# the report, because their remedies would mislead.
-SYMPTOMS: Final = {
-    "vrrp_balancing_loop": (
-        "server_lacks_address", "no_answer", "answers_lost", "half_open", "no_return_route", "own_source",
-    ),
-    **dict.fromkeys(
-        ("vrrp_wrong_peer", "vrrp_wrong_interface", "vrrp_settings_differ", "vrrp_adverts_filtered",
-         "vrrp_advert_refused", "vrrp_advert_not_sent"),
-        ("second_owner", "server_answers_arp"),
-    ),
-    "vrrp_second_master": ("second_owner",),
-}  # fmt: skip
-# Problems of a service that explain why its VRRP instance sees a second owner of the address.
-EXPLAINING_AN_OWNER: Final = frozenset(("second_owner", "server_answers_arp", "address_covers_server"))
-# With more services than this, each service without a problem is printed as one line.
-MAX_DETAILED: Final = 3
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -149,28 +128,7 @@ def run(args: argparse.Namespace) -> int:
         state = "ok"
         summary = all_clear(examination.reports, examination.instances)
     if args.json:
-        print_json(
-            {
-                "state": state,
-                "summary": summary,
-                "cause": cause and cause.as_json(),
-                "services": [
-                    {"service": report.service, "steps": [step.as_json() for step in report.steps()]}
-                    for report in examination.reports
-                ],
-                "instances": [
-                    {
-                        # The title of such a report is "vrrp_instance NAME".
-                        "instance": report.service.partition(" ")[2],
-                        "steps": [step.as_json() for step in report.steps()],
-                    }
-                    for report in examination.instances
-                ],
-                "daemon_problems": [problem.as_json() for problem in daemon_problems],
-                "gaps": examination.gaps,
-                "files_differ": examination.files_differ,
-            }
-        )
+        print_json(as_json(state, summary, cause, examination, daemon_problems))
     else:
         # A monitoring system takes what follows a bar for performance data.
         print(f"{state.upper()}: {printable(summary).replace('|', '/')}")
@@ -184,22 +142,13 @@ def run(args: argparse.Namespace) -> int:
 
 def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     """Return the examination, and the daemon's problems that the examination does not cover."""
-    from keepalive_py.diagnosis.doctor import DaemonView, Doctor, Examination
+    from keepalive_py.diagnosis.doctor import Doctor, Examination
 
     status, daemon_error = daemon_status(args.control)
-    daemon = None
     # A daemon runs but does not answer, so it is not known which files it uses.
     if daemon_error and not args.file:
         raise KeepaliveError(f"{daemon_error}; name its configuration with -f")
-    if status is not None:
-        toa = status["client_addresses"]
-        known = [Problem.from_json(row) for row in status["problems"]]
-        daemon = DaemonView(
-            dataplane=str(status["table"]["dataplane"]),
-            problems=known,
-            toa_trouble=toa["trouble"] if toa else None,
-            handshakes=lambda: daemon_status(args.control, "/v1/handshakes")[0],
-        )
+    daemon = None if status is None else daemon_view(status, args.control)
     options = source_of(args, status)
     if status is None or args.file or args.extra_file or args.config_id:
         reading = Reading(read(options))
@@ -216,20 +165,12 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     if args.service not in config.vrrp_instances:
         chosen, only = select(config, args.service)
     instances = instances_of(config, args.service, chosen) if options.run_vrrp else []
-    settings = config.global_defs
     wait = args.wait or (WAIT_FOR_NAMED if args.client else WAIT)
     examination = Examination(files_differ=reading.files_differ)
     with examining(instances, config, loaded.diagnostics, args, options.namespace, examination):
         if chosen:
-            # The network namespace of the IPVS table is the first of these that is set.
-            namespaces = (
-                args.namespace,
-                settings.net_namespace_ipvs,
-                options.namespace,
-                settings.net_namespace,
-            )
             of_services = run_in(
-                next((name for name in namespaces if name is not None), None),
+                table_namespace(args, options, config),
                 lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout, wait, args.client).examine(
                     chosen, only
                 ),
@@ -240,96 +181,22 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     return examination, conclude(examination, config, daemon.problems if daemon else (), args)
 
 
-def conclude(
-    examination: Examination, config: Config, known: Sequence[Problem], args: argparse.Namespace
-) -> list[Problem]:
-    """Remove symptoms, apply `expected_problem` and add the gaps, all in place.
+def daemon_view(status: Row, control: str) -> DaemonView:
+    from keepalive_py.diagnosis.doctor import DaemonView
 
-    Return those of the daemon's problems (`known`) that the examination does not cover.
-    """
-    remove_symptoms(examination)
-    for report in (*examination.instances, *examination.reports):
-        report.expect(config.global_defs.expected_problems)
-    add_gaps(examination, args)
-    return uncovered_problems(examination, known, args)
+    toa = status["client_addresses"]
+    return DaemonView(
+        dataplane=str(status["table"]["dataplane"]),
+        problems=[Problem.from_json(row) for row in status["problems"]],
+        toa_trouble=toa["trouble"] if toa else None,
+        handshakes=lambda: daemon_status(control, "/v1/handshakes").body,
+    )
 
 
-def problems_in(reports: Sequence[Report]) -> list[Problem]:
-    return [problem for report in reports for problem in report.problems()]
-
-
-def remove_symptoms(examination: Examination) -> None:
-    """Remove the findings about services that a VRRP problem explains, and the reverse."""
-    symptoms: set[str] = set()
-    for problem in problems_in(examination.instances):
-        if problem.severity is Severity.CRITICAL:
-            symptoms.update(SYMPTOMS.get(problem.kind, ()))
-    if any(problem.kind in EXPLAINING_AN_OWNER for problem in problems_in(examination.reports)):
-        for report in examination.instances:
-            report.findings = without(report.findings, {"second_owner"})
-    for report in examination.reports:
-        report.findings = without(report.findings, symptoms)
-
-
-def add_gaps(examination: Examination, args: argparse.Namespace) -> None:
-    """Add what the examination could not show, so that an unknown state is not reported as ok."""
-    reports = examination.reports
-    gaps = examination.gaps
-    # The result is clear if a client was seen to be served, or if a cause of failure was found.
-    is_explained = any(report.is_seen or first_cause(report.problems()) for report in reports)
-    for report in reports:
-        if report.is_waiting and not report.has_failed:
-            gaps.append(f"{report.service}: handshakes complete, but no client was seen to get an answer")
-    gaps += [f"{report.service}: {report.gap}" for report in reports if report.gap]
-    if reports and not gaps and not is_explained:
-        if args.client:
-            gaps.append(f"{args.client} was not seen to get through")
-        else:
-            gaps.append("no client was seen to get through")
-    if not reports and not examination.instances and not gaps:
-        gaps.append("nothing was examined: the configuration has no virtual server or VRRP instance")
-
-
-def uncovered_problems(
-    examination: Examination, known: Sequence[Problem], args: argparse.Namespace
-) -> list[Problem]:
-    """Return the daemon's problems that concern the selected service, and that the reports do not cover."""
-    reports = (*examination.instances, *examination.reports)
-    covered_kinds = {problem.kind for problem in problems_in(reports)}
-    if covered_kinds:
-        covered_kinds.add("half_open")  # a symptom of what was found
-    covered_kinds |= WEIGHED_KINDS
-    examined_instances = {report.service for report in examination.instances}
-    uncovered = []
-    for problem in known:
-        if problem.kind in covered_kinds or problem.where in examined_instances:
-            continue
-        # The added spaces keep a name that ends in port 80 from matching one that ends in 8080.
-        names_a_report = any(f"{report.service} " in f"{problem.where} " for report in reports)
-        if not args.service or not problem.where or names_a_report:
-            uncovered.append(problem)
-    return uncovered
-
-
-def main_cause(problems: Sequence[Problem], instances: Sequence[Report]) -> Problem | None:
-    """Return the problem for the summary line, or None.
-
-    That is normally the first cause. The exception is an apparent second VRRP master: a backup with a whole
-    prefix on `lo` also answers for the virtual address. If that can explain the signs, the prefix is reported
-    instead. It keeps the severity of a second master, which is not ruled out.
-    """
-    cause = first_cause(problems)
-    if cause is None or cause.kind != "vrrp_second_master":
-        return cause
-    may_be_backup = any(report.rival_may_be_backup for report in instances if report.service == cause.where)
-    prefix_on_lo = first_cause(problem for problem in problems if problem.kind == "address_covers_server")
-    if may_be_backup and prefix_on_lo is not None:
-        return replace(prefix_on_lo, severity=cause.severity)
-    return cause
-
-
-def without(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding]:
-    return [finding for finding in findings if finding.problem is None or finding.problem.kind not in kinds]
+def table_namespace(args: argparse.Namespace, options: Options, config: Config) -> str | None:
+    settings = config.global_defs
+    by_precedence = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
+    return next((name for name in by_precedence if name is not None), None)
 
 
 def instances_of(config: Config, name: str | None, chosen: Sequence[VirtualServer]) -> list[VrrpInstance]:
@@ -356,11 +223,11 @@ def examining(
     from keepalive_py.diagnosis.instances import InstanceDoctor
 
     def read_rows() -> dict[str, Row] | None:
-        reply = daemon_status(args.control, "/v1/vrrp")[0]
+        reply = daemon_status(args.control, "/v1/vrrp").body
         return reply and {row["instance"]: row for row in reply["instances"]}
 
     def read_problems() -> list[Problem]:
-        status = daemon_status(args.control)[0]
+        status = daemon_status(args.control).body
         return [Problem.from_json(row) for row in status["problems"]] if status else []
 
     if not instances:
@@ -382,37 +249,26 @@ def examining(
             vrrp_namespace, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
         )
     examination.gaps += doctor.gaps
-    # These DR servers have sent a connection back to this node, so they balance the virtual address
-    # themselves. Then they must have that address, which disproves the finding that they lack it.
-    balancing = {str(server) for server in doctor.balancing}
-
-    def is_disproved(finding: Finding) -> bool:
-        problem = finding.problem
-        if not problem or problem.kind != "server_lacks_address":
-            return False
-        return server_in(problem.where) in balancing
-
-    for report in examination.reports:
-        report.findings = [finding for finding in report.findings if not is_disproved(finding)]
+    remove_disproved(examination, doctor.balancing)
 
 
-def daemon_status(path: str, resource: str = "/v1/status") -> tuple[Row | None, str]:
-    """Return a resource of the daemon, and an error text.
+class DaemonReply(NamedTuple):
+    body: Row | None
+    error: str = ""  # why a running daemon has not answered; "" also if none runs
 
-    The result is (reply, "") on success, (None, "") if no daemon runs, and (None, why) if one runs but has
-    not answered.
-    """
+
+def daemon_status(path: str, resource: str = "/v1/status") -> DaemonReply:
     try:
-        return Client(path).get(resource), ""
+        return DaemonReply(Client(path).get(resource))
     except (NotAnswered, RequestRejected) as error:
         # `Client` raises NotAnswered while it handles the socket's error, so that error is its `__context__`.
         is_absent = isinstance(error.__context__, FileNotFoundError | ConnectionRefusedError)
-        return None, "" if is_absent else f"cannot ask the daemon: {error}"
+        return DaemonReply(None, "" if is_absent else f"cannot ask the daemon: {error}")
 
 
 def with_running_members(config: Config, control: str) -> Config:
     """Give each `dns_pool` the servers that the daemon has from it. Without a daemon it has none."""
-    reply = daemon_status(control, "/v1/servers")[0] or {"servers": []}
+    reply = daemon_status(control, "/v1/servers").body or {"servers": []}
     members: dict[tuple[str, str], list[Member]] = {}
     for row in reply["servers"]:
         # A server with a `departure` is no longer listed by its source.
@@ -549,65 +405,6 @@ def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
     ours = LoadedByUs(StateDirectory(""), "")
     states = (inspect(wanted(module), ours) for module in modules or [ToaModule(name="toa")])
     return list(dict.fromkeys(reader for state in states for reader in state.read_by))
-
-
-# ------------------------------------------------------------ output
-
-
-def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> str:
-    """Return the summary for an examination without problems, with the steps that could not be tested."""
-    steps = (step for report in (*instances, *reports) for step in report.steps())
-    skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
-    counts = []
-    if reports:
-        counts.append(pluralize(len(reports), "service"))
-    if instances:
-        counts.append(pluralize(len(instances), "VRRP instance"))
-    text = f"no problem found in {' and '.join(counts)}"
-    return f"{text}; not seen: {', '.join(skipped)}" if skipped else text
-
-
-def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
-    reports = (*examination.instances, *examination.reports)
-    for report in reports:
-        # Instances and services are counted separately against MAX_DETAILED.
-        alike = examination.instances if report.service.startswith("vrrp_instance ") else examination.reports
-        if len(alike) > MAX_DETAILED and not report.problems():
-            yield f"{report.service}: {all_clear([report]).replace(' in 1 service', '')}"
-            continue
-        yield report.service
-        for step in report.steps():
-            for problem in step.problems:
-                yield from problem_lines(step.step.value, problem, report.service, paint)
-            if not step.problems:
-                yield head(step.outcome, step.step.value, paint) + printable("; ".join(step.notes))
-    if others:
-        yield "the daemon also reports"
-    for problem in others:
-        yield from problem_lines("", problem, "", paint)
-    if reports:
-        for gap in examination.gaps:
-            yield f"not examined: {printable(gap)}"
-    if examination.files_differ:
-        yield "this is the running configuration; the files differ from it: keepalive-ctl reload --preview"
-
-
-def head(outcome: Outcome, step: str, paint: Colorizer) -> str:
-    word = f"{'not seen' if outcome is Outcome.UNTESTED else outcome.value:<10}"
-    return f"  {paint(COLOURS[outcome], word) if outcome in COLOURS else word}{step:<16}"
-
-
-def problem_lines(step: str, problem: Problem, service: str, paint: Colorizer) -> Iterator[str]:
-    where = problem.where
-    if where == service:
-        where = ""
-    elif service:
-        where = where.replace(f" of {service}", "")
-    description = f"{where}: {problem.what}".removeprefix(": ")
-    yield head(Outcome(problem.severity.value), step, paint) + printable(description)
-    for title, text in (("evidence", problem.evidence), ("remedy", problem.remedy)):
-        if text:
-            yield f"{'':<28}{title}: {printable(text)}"
 
 
 COMMAND = Command("doctor", "find out why clients do not get through, and how to fix it", arguments, run)

@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands.session_services import ranges_of
@@ -48,11 +48,24 @@ FAILURE_PAUSE: Final = 10
 MAX_FAILURE_PAUSE: Final = 10.0  # s
 
 
+class _ConfigVersion(NamedTuple):
+    applied_at: float | None
+    is_reloading: bool | None
+
+
 class ServiceNames:
     """A cache of the daemon's names for its services, refreshed after reloads. The log works without them.
 
     `selection` is the name or group that --service gives, or "". `selected` has the address ranges of that
     selection, and is refreshed with the names.
+
+    `refresh` polls /v1/config, which is cheap, and reads the names from /v1/overview only when needed:
+
+    | situation | polls | reads the names |
+    |---|---|---|
+    | urgent: the start, or new services in the kernel | at once | now, and once more later |
+    | the configuration has changed | after the pause | now, and once more later |
+    | it is the same | after the pause | only if that second reading is due |
     """
 
     def __init__(self, control: str, selection: str = "", selected: Iterable[ServiceRange] = ()) -> None:
@@ -61,8 +74,7 @@ class ServiceNames:
         self._selection = selection
         self._ranges: list[tuple[ServiceRange, str]] = []
         self._look_up = lru_cache(maxsize=1 << 16)(self._search)
-        # Identifies the configuration from which the names were read: (applied_at, reloading).
-        self._version: tuple[object, object] | None = None
+        self._version: _ConfigVersion | None = None  # from which the names were read
         self._due = 0.0  # the monotonic time of the next poll
         self._read_again_at = math.inf  # see SHARED_TIME
 
@@ -74,7 +86,7 @@ class ServiceNames:
         try:
             running = Client(self._control, URGENT_TIMEOUT if is_urgent else NAMES_TIMEOUT).get("/v1/config")
             pause = min(PAUSE * (time.monotonic() - began), MAX_PAUSE)
-            version = running.get("applied_at"), running.get("reloading")
+            version = _ConfigVersion(running.get("applied_at"), running.get("reloading"))
             has_changed = is_urgent or version != self._version
             if has_changed or began >= self._read_again_at:
                 self._read(Client(self._control, OVERVIEW_TIMEOUT))

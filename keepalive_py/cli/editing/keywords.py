@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from itertools import takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
@@ -38,6 +38,17 @@ OWN_OPERATIONS: Final = {
     "backup_real_server": "select it as the server, or add or remove the server",
 }
 FULLNAT: Final = ("FNAT", "FULLNAT")
+
+
+class _Matches(NamedTuple):
+    """The entries that a step selects, in the main file and in the side file."""
+
+    main: list[Entry]
+    side: list[Entry]
+
+    @property
+    def both(self) -> list[Entry]:
+        return [*self.main, *self.side]
 
 
 def set_keyword(node: Node, path: str, value: Value, service: str | None, server: str | None) -> None:
@@ -68,12 +79,11 @@ def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry
         steps = path.split("/")
         keywords = _declarations(scope.grammar, steps)
         try:
-            inner, depth = _descend(layout, whole, steps, keywords)
+            inner, missing_blocks = _descend(layout, whole, steps, keywords)
         except UnknownTarget:  # an earlier setting may create the block
             continue
-        if depth == len(steps) - 1:
-            main, side = _entries(layout, inner, keywords[-1], steps[-1])
-            for entry in (*main, *side):
+        if not missing_blocks:
+            for entry in _entries(layout, inner, keywords[-1], steps[-1]).both:
                 overridden.add(entry)
                 if is_off(keywords[-1], value):
                     overridden.update(entry.descendants())
@@ -128,7 +138,7 @@ def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
     return declared is not None and keyword.name in (declared.name, declared.deprecated)
 
 
-def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple[list[Entry], list[Entry]]:
+def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> _Matches:
     """Return the entries that a step selects in the main file, and those in the side file.
 
     Raises EditError if the keyword is set in a side block that also extends a service which is not selected,
@@ -163,7 +173,7 @@ def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple
         chosen = [*main, *side][number - 1 : number]  # empty if there is no such block
         main = [entry for entry in main if entry in chosen]
         side = [entry for entry in side if entry in chosen]
-    return main, side
+    return _Matches(main, side)
 
 
 def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> Scope | None:
@@ -182,15 +192,15 @@ def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> S
 
 def _descend(
     layout: Layout, scope: Scope, steps: Sequence[str], keywords: Sequence[Keyword]
-) -> tuple[Scope, int]:
-    """Return the innermost block of a path that exists, and the number of steps that lead to it."""
+) -> tuple[Scope, Sequence[Keyword]]:
+    """Return the innermost block of a path that exists, and the blocks that are missing below it."""
     for index, step in enumerate(steps[:-1]):
         inner = _inner_scope(layout, scope, keywords[index], step)
         if inner is None:
             _require_plain_block(layout, scope, keywords[index], step)
-            return scope, index
+            return scope, keywords[index:-1]
         scope = inner
-    return scope, len(steps) - 1
+    return scope, ()
 
 
 def _require_plain_block(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
@@ -207,8 +217,8 @@ def _require_plain_block(layout: Layout, scope: Scope, keyword: Keyword, step: s
 def _unset(layout: Layout, scope: Scope, path: str) -> list[Splice]:
     steps = path.split("/")
     keywords = _declarations(scope.grammar, steps)
-    scope, depth = _descend(layout, scope, steps, keywords)
-    if depth < len(steps) - 1:
+    scope, missing_blocks = _descend(layout, scope, steps, keywords)
+    if missing_blocks:
         return []
     main, side = _entries(layout, scope, keywords[-1], steps[-1])
     return [*map(layout.remove, main), *(scope.remove_from_side(layout, entry) for entry in side)]
@@ -224,23 +234,22 @@ def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
     if is_off(keyword, value):
         return _unset(layout, scope, path)
     line = line_for(keyword, value, layout.defined)
-    scope, depth = _descend(layout, scope, steps, keywords)
-    if depth == len(steps) - 1:
-        main, side = _entries(layout, scope, keyword, steps[-1])
-        if main or side:
-            return _change(layout, scope, keyword, line, [*main, *side])
+    scope, missing_blocks = _descend(layout, scope, steps, keywords)
+    if not missing_blocks and (existing := _entries(layout, scope, keyword, steps[-1]).both):
+        return _change(layout, scope, keyword, line, existing)
     # The line does not exist. Build it, and wrap it in the blocks of the path that are missing too.
     lines = [NewLine(line.raw)]
     if isinstance(keyword.kind, Block):
         _require_plain_block(layout, scope, keyword, steps[-1])
         lines = nested(keyword.name, [])
-    for missing in reversed(keywords[depth:-1]):
+    for missing in reversed(missing_blocks):
         lines = nested(missing.name, lines)
+    new_keywords = [*missing_blocks, keyword]
     # `since` is "ours" for a keyword that keepalived does not know.
-    is_extension = any(declared.since == "ours" for declared in keywords[depth:])
+    is_extension = any(declared.since == "ours" for declared in new_keywords)
     if scope.main and not is_extension:
         _require_known_value(layout, scope.first, keyword, line)
-    return [_insert(layout, scope, keywords[depth], lines, is_extension)]
+    return [_insert(layout, scope, new_keywords[0], lines, is_extension)]
 
 
 def _change(

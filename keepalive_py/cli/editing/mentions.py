@@ -2,6 +2,15 @@
 
 A mention is an occurrence of the old address. It is clear if it is a word of its own, and only then it is
 replaced. For others, such as in `web-10-0-0-1`, `leaves_address` is true, and the caller refuses the copy.
+
+From 10.0.0.1:80 to 10.0.0.2:81:
+
+| text | `applied` | also true |
+|---|---|---|
+| `curl 10.0.0.1:80` | `curl 10.0.0.2:81` | |
+| `check -h10.0.0.1 -p 80` | `check -h10.0.0.2 -p 80` | `leaves_port` |
+| `ping web-10-0-0-1` | unchanged | `leaves_address` |
+| `ping 10.0.0.11` | unchanged | |
 """
 
 from __future__ import annotations
@@ -21,7 +30,7 @@ IPV4: Final = re.compile(r"(?<!\d)(?=(\d{1,3}([._-]|\\+\.|\[\.\])\d{1,3}\2\d{1,3
 IPV6: Final = re.compile(r"[0-9A-Fa-f]*:[0-9A-Fa-f]*:[0-9A-Fa-f:]*(?:(?:\.\d+){3})?")
 WORD_START: Final = re.compile(r"(?<![\w.])|(?<=[\s\"']-[A-Za-z])")  # also after an option such as `-h`
 WORD_END: Final = re.compile(r"(?!\w|\.\w)")
-PORT_SUFFIX: Final = re.compile(r"(\]?:)(\d+)")
+PORT_SUFFIX: Final = re.compile(r"(?P<separator>\]?:)(?P<number>\d+)")
 
 
 class Mention(NamedTuple):
@@ -30,6 +39,12 @@ class Mention(NamedTuple):
     start: int
     end: int
     is_clear: bool
+
+
+class Replacement(NamedTuple):
+    start: int
+    end: int
+    text: str
 
 
 class Renaming(NamedTuple):
@@ -75,8 +90,8 @@ class Renaming(NamedTuple):
             text = f"{text[:start]} {text[end:]}"
         return text
 
-    def _replacements(self, text: str) -> Iterator[tuple[int, int, str]]:
-        """Yield (start, end, new text) for each clear mention, with its port if that is the old one."""
+    def _replacements(self, text: str) -> Iterator[Replacement]:
+        """Yield a replacement for each clear mention, with its port if that is the old one."""
         if self.address is None:
             return
         for start, end, is_clear in sorted(self._mentions(text)):
@@ -84,10 +99,10 @@ class Renaming(NamedTuple):
                 continue
             new = text[start:end] if self.address in self.addresses else str(self.address)
             port = PORT_SUFFIX.match(text, end)
-            if port and self.new_port and port[2] == str(self.old_port):
-                yield start, port.end(), f"{new}{port[1]}{self.new_port}"
+            if port and self.new_port and port["number"] == str(self.old_port):
+                yield Replacement(start, port.end(), f"{new}{port['separator']}{self.new_port}")
             else:
-                yield start, end, new
+                yield Replacement(start, end, new)
 
     def _needs_other_brackets(self, text: str, start: int, end: int) -> bool:
         """Tell whether the replacement would have to add or remove brackets, which is not attempted.

@@ -2,7 +2,13 @@
 
 One block can have parts in two files: the main file, which keepalived can read, and the side file, which adds
 keepalive-py's own keywords to blocks with the same head (the line before `{`). A `Scope` holds all parts of
-one block.
+one block:
+
+    main file                             side file
+    virtual_server 192.0.2.10 80 {        virtual_server 192.0.2.10 80 {      <- side_head
+        protocol TCP                          protocol TCP                    <- side_lines
+        real_server 10.0.0.1 80 { }           name shop
+    }                                     }
 """
 
 from __future__ import annotations
@@ -11,7 +17,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
 from itertools import takewhile
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
@@ -162,6 +168,12 @@ def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
             yield entry, head
 
 
+class _ServiceParts(NamedTuple):
+    head: Service
+    protocol: Protocol | None
+    scope: Scope
+
+
 def all_services(layout: Layout) -> list[ServiceBlock]:
     """Return the services of both files, in the way that `config.build` combines them.
 
@@ -171,21 +183,20 @@ def all_services(layout: Layout) -> list[ServiceBlock]:
     top = top_scope(layout)
     grammar = inner_grammar(top_grammar(), "virtual_server")
     blocks = [
-        (head, _protocol(entry), Scope(grammar, top, [entry], [])) for entry, head in _headed(layout.main)
+        _ServiceParts(head, _protocol(entry), Scope(grammar, top, main=[entry], side=[]))
+        for entry, head in _headed(layout.main)
     ]
-    by_head: dict[Service, list[tuple[Protocol | None, Scope]]] = {}
-    for head, protocol, scope in blocks:
-        by_head.setdefault(head, []).append((protocol, scope))
+    by_head: dict[Service, list[_ServiceParts]] = {}
+    for block in blocks:
+        by_head.setdefault(block.head, []).append(block)
     for entry, head in _headed(layout.side):
         protocol = _protocol(entry)
-        extended = [
-            scope for main_protocol, scope in by_head.get(head, ()) if protocol in (None, main_protocol)
-        ]
+        extended = [block.scope for block in by_head.get(head, ()) if protocol in (None, block.protocol)]
         for scope in extended:
             scope.side.append(entry)
         if not extended:
-            scope = Scope(grammar, top, [], [entry])
-            blocks.append((head, protocol, scope))
+            scope = Scope(grammar, top, main=[], side=[entry])
+            blocks.append(_ServiceParts(head, protocol, scope))
     # Several services can use one group. Their names in the API differ by their index among those.
     group_uses: Counter[str | None] = Counter()
     services = []

@@ -10,6 +10,7 @@ services (see `scopes.Scope`).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from keepalive_py.cli.editing.copies import copy_of
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
@@ -36,8 +37,11 @@ from keepalive_py.net import Endpoint
 
 __all__ = ["add_server", "remove_server"]
 
-# The service, the new server's endpoint, and the server to copy, if any.
-Addition = tuple[ServiceBlock, Endpoint, ServerBlock | None]
+
+class Addition(NamedTuple):
+    service: ServiceBlock
+    endpoint: Endpoint  # of the new server
+    original: ServerBlock | None = None  # the server to copy
 
 
 def add_server(node: Node, server: str, service: str | None, like: str | None, settings: Settings) -> None:
@@ -83,7 +87,9 @@ def _present(service: ServiceBlock, endpoint: Endpoint) -> ServerBlock | None:
     file. Without such a server it defines nothing, and does not count.
     """
     for server in find_servers([service], str(endpoint)):
-        if server.scope.main or not service.scope.main or server.scope.first.keyword != "real_server":
+        is_only_in_side_file = service.scope.main and not server.scope.main
+        extends_nothing = is_only_in_side_file and server.scope.first.keyword == "real_server"
+        if not extends_nothing:
             return server
     return None
 
@@ -105,8 +111,8 @@ def _plain(layout: Layout, server: str, service: str) -> Addition:
     # The service may be written in several blocks. Use the one that has the server already, or else the last.
     for block in blocks:
         if _present(block, endpoint):
-            return block, endpoint, None
-    return blocks[-1], endpoint, None
+            return Addition(block, endpoint)
+    return Addition(blocks[-1], endpoint)
 
 
 def _like(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
@@ -119,12 +125,12 @@ def _like(layout: Layout, server: str, service: str | None, like: str) -> list[A
         if not present:
             within = "" if service is None else f" in `{service}`"
             raise UnknownTarget(f"{layout.main.file} has no real server {like}{within} to copy")
-        return [(block.service, block.endpoint, None) for block in present]
+        return [Addition(block.service, block.endpoint) for block in present]
     # If the request is repeated, `like` may also select the copy, which can have the same address.
     originals = [block for block in originals if block.endpoint != _endpoint(server, 0)] or originals
     if parse_name(server).port and len({block.endpoint.port for block in originals}) > 1:
         raise EditError(f"{like} has several ports: name one of them, or give the new server without a port")
-    return [(block.service, _endpoint(server, block.endpoint.port), block) for block in originals]
+    return [Addition(block.service, _endpoint(server, block.endpoint.port), block) for block in originals]
 
 
 def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
@@ -181,7 +187,7 @@ def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden
 def _asks_another_host(port: Entry, server: Endpoint) -> bool:
     """Tell whether the check with this `connect_port` has a `connect_ip` that is not the server's."""
     assert port.parent is not None
-    own = Renaming({server.address}, None, 0, 0)
+    own = Renaming({server.address}, address=None, old_port=0, new_port=0)
     return any(not own.mentions_address(target.line.raw) for target in port.parent.named("connect_ip"))
 
 

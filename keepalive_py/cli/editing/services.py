@@ -100,12 +100,14 @@ def _name_of(service: ServiceBlock) -> str:
     return vs_name(service.vs)
 
 
+def _matches(service: ServiceBlock, head: Service, protocol: Protocol | None) -> bool:
+    return service.head == head and protocol in (None, service.vs.protocol)
+
+
 def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[ServiceBlock]:
     """Return the services with this head and protocol, prepared for an edit. None matches any protocol."""
     services = all_services(layout)
-    same = [
-        service for service in services if service.head == head and protocol in (None, service.vs.protocol)
-    ]
+    same = [service for service in services if _matches(service, head, protocol)]
     return choose(layout, services, same)
 
 
@@ -121,9 +123,7 @@ def _original(layout: Layout, head: Service, protocol: Protocol | None, like: st
             return None
         raise
     # A copy keeps the original's `name`, so in a repeated request `like` also selects the copy. Leave it out.
-    others = [
-        service for service in selected if service.head != head or protocol not in (None, service.vs.protocol)
-    ]
+    others = [service for service in selected if not _matches(service, head, protocol)]
     if len(others) > 1 and len(others) == len(selected):
         names = ", ".join(vs_name(service.vs) for service in others)
         raise EditError(f"`{like}` selects several services: name one of {names}")
@@ -150,7 +150,6 @@ def _copies(
     has_other_protocol = protocol not in (None, original.vs.protocol)
     for entry in (*scope.main, *scope.side, *scope.shared):
         lines = entry.named("protocol")
-        # Whether this is a side block that extends a block of the main file.
         extends = bool(scope.main) and entry not in scope.main
         if extends and head == original.head and not lines:
             continue  # without a `protocol` line, it also extends a copy with the same head
@@ -185,8 +184,8 @@ def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
         return Renaming({old.endpoint.address}, address, old.endpoint.port, port)
     group = layout.config.groups.get(old.group or "")
     if group is not None and old != new:
-        return Renaming(_AddressesOf(group), None, 0, 0)
-    return Renaming((), None, old.fwmark or 0, new.fwmark or 0)
+        return Renaming(_AddressesOf(group), address=None, old_port=0, new_port=0)
+    return Renaming((), address=None, old_port=old.fwmark or 0, new_port=new.fwmark or 0)
 
 
 def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> None:

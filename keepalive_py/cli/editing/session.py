@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.editing.document import Splice, spliced
@@ -37,6 +37,14 @@ __all__ = ["Node", "Session"]
 
 # Written in place of a file that an edit has emptied, because a reload takes a blank file for an accident.
 EMPTY_FILE: Final = b"# This file is empty on purpose.\n"
+
+
+FileContents = dict[str, bytes]  # by real path
+
+
+class _Validation(NamedTuple):
+    changed: FileContents
+    results: dict[str, build.Loaded]  # of parsing them, by node
 
 
 class Node:
@@ -126,8 +134,7 @@ class Session:
             nodes = {name: node for name, node in nodes.items() if node.before.config is not None}
         self._nodes = nodes
         self._files = next(iter(self._nodes.values())).files
-        # A cache of `_validate`: the changed texts, and the result of parsing them for each node.
-        self._validated: tuple[dict[str, bytes], dict[str, build.Loaded]] | None = None
+        self._validated: _Validation | None = None  # the cache of `_validate`
         unusable = {name: node.before for name, node in self._nodes.items() if node.before.config is None}
         if unusable:
             raise ConfigError(self._render(errors_of(unusable)))
@@ -146,7 +153,8 @@ class Session:
             results = self._apply_separately(operation)
             self._require_wanted_by_all(results)
             combined = {path: text for result in results.values() for path, text in result.items()}
-            if all(result.items() <= combined.items() for result in results.values()):
+            nodes_agree = all(result.items() <= combined.items() for result in results.values())
+            if nodes_agree:
                 self._storage.edited = {**before, **combined}
             else:  # the nodes change one file in different ways, so apply their changes one after another
                 for name in results:
@@ -158,7 +166,7 @@ class Session:
             raise
         return self._storage.edited != before
 
-    def _apply_separately(self, operation: Callable[[Node], None]) -> dict[str, dict[str, bytes]]:
+    def _apply_separately(self, operation: Callable[[Node], None]) -> dict[str, FileContents]:
         """Return, by node, the texts that the operation would change. Nodes without its target are left out.
 
         Each node starts from the same files. Otherwise it would find the work done, and miss a refusal that
@@ -182,7 +190,7 @@ class Session:
             raise missing[0]
         return results
 
-    def _require_wanted_by_all(self, results: Mapping[str, Mapping[str, bytes]]) -> None:
+    def _require_wanted_by_all(self, results: Mapping[str, FileContents]) -> None:
         """Refuse to change a file for one node if another node reads that file but needs no change in it."""
         for name, result in results.items():
             for path, text in result.items():
@@ -192,17 +200,14 @@ class Session:
                     if path not in results.get(other, ()) and node.reads(path)
                 ]
                 if others:
-                    old = self._storage.read(path)
-                    texts = [decode_text(old) if isinstance(old, bytes) else "", decode_text(text)]
-                    # The first line that differs.
-                    line = os.path.commonprefix(texts).count("\n") + 1
+                    line = _first_changed_line(self._storage.read(path), text)
                     raise EditError(
                         f"{self._storage.names[path]}:{line}: the edit is for {describe_nodes([name])}, but "
                         f"this file is shared with {describe_nodes(others)}, where it would change something "
                         "else: edit it by hand, for all of them"
                     )
 
-    def _require_own_effect(self, name: str, own_texts: dict[str, bytes]) -> None:
+    def _require_own_effect(self, name: str, own_texts: FileContents) -> None:
         """Refuse if the changes for the other nodes give this node more than it would get alone."""
         node = self._nodes[name]
         all_texts = self._storage.edited
@@ -221,7 +226,7 @@ class Session:
         old = {path: content for path, content in storage.original.items() if isinstance(content, bytes)}
         return unified_diff(self._texts(old), self._texts({**old, **self._contents()}))
 
-    def _texts(self, contents: dict[str, bytes]) -> dict[str, str]:
+    def _texts(self, contents: FileContents) -> dict[str, str]:
         names = self._storage.names
         return {names[path]: decode_text(content) for path, content in contents.items()}
 
@@ -247,7 +252,7 @@ class Session:
             node.before = results[name]
         return tuple(self._storage.names[path] for path in contents)
 
-    def _contents(self) -> dict[str, bytes]:
+    def _contents(self) -> FileContents:
         """Return the files to write, in the order of writing.
 
         The side file must never extend a block that the main file lacks, even between two writes. So it comes
@@ -270,21 +275,24 @@ class Session:
         changed = self._storage.changed()
         if not changed:
             return {name: node.before for name, node in self._nodes.items()}
-        if self._validated is not None:
-            validated_texts, results = self._validated
-            if validated_texts == changed:
-                return results
+        if self._validated is not None and self._validated.changed == changed:
+            return self._validated.results
         results = {name: node.load() for name, node in self._nodes.items()}
         by_node = {name: _new_errors(self._nodes[name].before, after) for name, after in results.items()}
         errors = list(merged(by_node))
         if errors:
             raise EditError(f"the result would be invalid, so no file has changed:\n{self._render(errors)}")
-        self._validated = changed, results
+        self._validated = _Validation(changed, results)
         return results
 
     def _render(self, diagnostics: Sequence[Diagnostic]) -> str:
         lines = SourceLines(self._files)
         return "\n".join(render_text(diagnostic, lines) for diagnostic in diagnostics)
+
+
+def _first_changed_line(old: Content, new: bytes) -> int:
+    old_text = decode_text(old) if isinstance(old, bytes) else ""
+    return os.path.commonprefix([old_text, decode_text(new)]).count("\n") + 1
 
 
 def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:

@@ -221,18 +221,22 @@ def is_part_of(program: Program, process: Path) -> bool:
     A node that only runs VRRP manages no table, so `find_pids` finds its main process through this child.
     """
     if program is KEEPALIVE_PY:
-        words = (process / "cmdline").read_text(errors="replace").split("\0")
-        # Our processes may be named keepalived. Unlike keepalived's, they catch our signal for an upgrade.
-        is_renamed = os.path.basename(words[0]) == KEEPALIVED and all(
-            identity.catches_our_signal(pid) for pid in (int(process.name), parent_of(int(process.name)))
-        )
-        is_vrrp = words[0] == identity.FORKED_VRRP or words[2:4] == ["-m", VRRP_MODULE]
-        return (is_renamed or is_vrrp) and process.stat().st_uid == os.geteuid()
+        return _is_child_of_our_daemon(process)
     child = read_process(int(process.name))
     if child is None or child.name != program.name or child.main_pid == child.pid:
         return False
     # If the grandparent is keepalived too, this is a fork of a child that is about to execute a script.
     return read_process(parent_of(child.parent)) is None
+
+
+def _is_child_of_our_daemon(process: Path) -> bool:
+    pid = int(process.name)
+    words = (process / "cmdline").read_text(errors="replace").split("\0")
+    is_named_keepalived = os.path.basename(words[0]) == KEEPALIVED
+    # Our processes may be named keepalived. Unlike keepalived's, they catch our signal for an upgrade.
+    is_renamed = is_named_keepalived and all(map(identity.catches_our_signal, (pid, parent_of(pid))))
+    is_vrrp = words[0] == identity.FORKED_VRRP or words[2:4] == ["-m", VRRP_MODULE]
+    return (is_renamed or is_vrrp) and process.stat().st_uid == os.geteuid()
 
 
 def parent_of(pid: int) -> int:

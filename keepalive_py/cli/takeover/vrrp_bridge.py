@@ -21,7 +21,7 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.cli.takeover.programs import wait_until
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
@@ -46,18 +46,22 @@ REPEATS_PER_INTERVAL: Final = 2  # so that a late one does not matter
 
 # Classic BPF (linux/filter.h): frames of VRRP over IPv4 or IPv6.
 FILTER: Final = (
-    (0x28, 0, 0, 12),  # ldh: type of the frame
-    (0x15, 0, 2, 0x0800),  # IPv4?
-    (0x30, 0, 0, ETHERNET_LENGTH + 9),  # ldb: protocol
-    (0x15, 3, 4, vrrp.PROTOCOL_VRRP),
-    (0x15, 0, 3, ETH_P_IPV6),
-    (0x30, 0, 0, ETHERNET_LENGTH + 6),  # ldb: next header
-    (0x15, 0, 1, vrrp.PROTOCOL_VRRP),
-    (0x06, 0, 0, 0xFFFFFFFF),  # ret: accept
-    (0x06, 0, 0, 0),  # ret: drop
+    (0x28, 0, 0, 12),  # 0: load the Ethernet type
+    (0x15, 0, 2, 0x0800),  # 1: unless IPv4, go to 4
+    (0x30, 0, 0, ETHERNET_LENGTH + 9),  # 2: load the protocol
+    (0x15, 3, 4, vrrp.PROTOCOL_VRRP),  # 3: if VRRP, go to 7, else to 8
+    (0x15, 0, 3, ETH_P_IPV6),  # 4: unless IPv6, go to 8
+    (0x30, 0, 0, ETHERNET_LENGTH + 6),  # 5: load the next header
+    (0x15, 0, 1, vrrp.PROTOCOL_VRRP),  # 6: unless VRRP, go to 8
+    (0x06, 0, 0, 0xFFFFFFFF),  # 7: accept
+    (0x06, 0, 0, 0),  # 8: drop
 )
 
-Key = tuple[str, int, int]  # interface, IP version, virtual router ID
+
+class Key(NamedTuple):
+    interface: str
+    ip_version: int
+    virtual_router_id: int
 
 
 @dataclass(slots=True)
@@ -101,7 +105,8 @@ class VrrpBridge:
             held = [address for address in addresses if interfaces_of.get(address, set()) - {LOOPBACK}]
             if held or instance.name in masters:
                 version = 6 if instance.family is Family.INET6 else 4
-                self.masters[instance.interface, version, instance.virtual_router_id] = instance.name
+                key = Key(instance.interface, version, instance.virtual_router_id)
+                self.masters[key] = instance.name
                 self._longest_interval = max(self._longest_interval, instance.advert_interval)
                 self._addresses += [address for address in held if LOOPBACK not in interfaces_of[address]]
         # The virtual addresses on their real interfaces, as the old program has set them.
@@ -194,7 +199,7 @@ class VrrpBridge:
     def _remember(self, key: Key, frame: bytes, advert: vrrp.Advert) -> None:
         # VRRP version 2 gives the interval in seconds, and version 3 in centiseconds.
         seconds = float(advert.interval) if advert.version == 2 else advert.interval / 100
-        self._repetitions[key] = Repetition(key[0], frame, seconds / REPEATS_PER_INTERVAL)
+        self._repetitions[key] = Repetition(key.interface, frame, seconds / REPEATS_PER_INTERVAL)
 
     def _forget(self, key: Key, _frame: bytes, _advert: vrrp.Advert) -> None:
         with self._lock:
@@ -214,7 +219,7 @@ class VrrpBridge:
             with contextlib.suppress(TimeoutError, WireError):
                 frame, (interface, _protocol, direction, *_rest) = self._socket.recvfrom(MAX_FRAME)
                 version, advert = read_frame(frame)
-                key = (interface, version, advert.virtual_router_id)
+                key = Key(interface, version, advert.virtual_router_id)
                 # Only this node's own advertisements count. Priority 0 means that a master resigns.
                 if direction == socket.PACKET_OUTGOING and advert.priority and key in missing:
                     on_advert(key, frame, advert)

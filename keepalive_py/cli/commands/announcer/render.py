@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Iterator
 from ipaddress import ip_network
 
 from keepalive_py.announcer.announcement import expected_local_routes
@@ -13,6 +14,7 @@ from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.model import Config
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
@@ -105,21 +107,28 @@ def run(args: argparse.Namespace) -> int:
             tuple(args.servers),
         )
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
-    # The rest prints notes about cases in which the rendered file is not enough. Each text says why.
-    if loaded.config.local_address_groups and not loaded.config.virtual_servers:
-        print(NO_SERVICES, file=sys.stderr)
-    local = expected_local_routes(loaded.config)
-    if switch is not None and not switch.mates and local.ranges and has_two_switches(block):
-        print(NO_MATE, file=sys.stderr)
+    for note in notes(loaded.config, block, switch, args):
+        print(note, file=sys.stderr)
+    return 0
+
+
+def notes(
+    config: Config, block: BgpAnnouncer, switch: Switch | None, args: argparse.Namespace
+) -> Iterator[str]:
+    """Yield a note for each case in which the rendered file is not enough."""
+    if config.local_address_groups and not config.virtual_servers:
+        yield NO_SERVICES
+    local_routes = expected_local_routes(config)
+    if switch is not None and not switch.mates and local_routes.ranges and has_two_switches(block):
+        yield NO_MATE
     for peer in internal_peers(block):
         if peer.name == args.switch and peer.bfd and not is_direct(block, peer):
-            print(NOT_DIRECT.format(address=peer.address), file=sys.stderr)
+            yield NOT_DIRECT.format(address=peer.address)
     if switch is None and args.daemon == "frr":
-        for address in configured_addresses(loaded.config):
-            # The local address is announced as a host route of its own, not within a larger prefix.
-            if ip_network(address) in local.own:
-                print(HOST_ROUTE.format(address=address), file=sys.stderr)
-    return 0
+        for address in configured_addresses(config):
+            is_host_route = ip_network(address) in local_routes.own
+            if is_host_route:
+                yield HOST_ROUTE.format(address=address)
 
 
 COMMAND = Command(

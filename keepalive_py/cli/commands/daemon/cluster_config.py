@@ -163,18 +163,11 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
         if identity_of(newest) != identity_of(version):
             return explain_successor(client, version, newest, quiet=quiet)
 
-        # Only the nodes that use the shared file.
-        nodes = {
-            name: node
-            for name, node in status.get("nodes", {}).items()
-            if node.get("version_running") is not None
-        }
+        nodes = sharing_nodes(status)
         taken = {name for name, node in nodes.items() if runs(node, version)}
         if not quiet:
             for name in sorted(taken - printed):
-                print(f"{name} runs it", flush=True)
-                for note in nodes[name].get("version_remarks", ()):
-                    print(f"  {note}", flush=True)
+                print_updated_node(name, nodes[name])
         printed |= taken
 
         # 2. Failed. If some nodes have taken the version, a daemon publishes the previous text as a new
@@ -201,6 +194,18 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
             lagging = ", ".join(sorted(nodes.keys() - taken))
             return fail(f"version {version['number']} does not run on {lagging}")
         time.sleep(POLL_INTERVAL)
+
+
+def sharing_nodes(status: Json) -> dict[str, Json]:
+    """Return the nodes that use the shared file, by name."""
+    nodes = status.get("nodes", {})
+    return {name: node for name, node in nodes.items() if node.get("version_running") is not None}
+
+
+def print_updated_node(name: str, node: Json) -> None:
+    print(f"{name} runs it", flush=True)
+    for note in node.get("version_remarks", ()):
+        print(f"  {note}", flush=True)
 
 
 def explain_failed_rollback(failure: str) -> int:

@@ -94,13 +94,17 @@ def server_state(server: Row) -> tuple[str, str]:
 def state_of(server: Row) -> str:
     """Return the state that the daemon gives a server.
 
-    A daemon before 0.4 sends no state. It is then derived from the fields below: the first that applies wins.
+    A daemon before 0.4 sends no state. It is then derived from the fields below.
     """
-    causes = {
-        "kept": server["kept_despite_failure"], "down": not server["alive"],
-        "suppressed": server["suppressed"], "waiting": server["pool_weight"] is None, "up": True,
-    }  # fmt: skip
-    return str(server.get("state") or next(state for state, applies in causes.items() if applies))
+    if state := server.get("state"):
+        return str(state)
+    if server["kept_despite_failure"]:
+        return "kept"
+    if not server["alive"]:
+        return "down"
+    if server["suppressed"]:
+        return "suppressed"
+    return "waiting" if server["pool_weight"] is None else "up"
 
 
 def state_age(server: Row) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, json_argument, print_json, repeat, watch_argument
@@ -32,6 +32,11 @@ RATES = {
     "Bytes out/s": "byte_rate_out",
 }
 CHECK_HEADS = ("Server", "Service", "Check", "State", "Last result", "Duration", "History", "Age")
+
+
+class Columns(NamedTuple):
+    heads: Sequence[str]
+    cells: Callable[[Row], Sequence[Cell]]
 
 
 def service_arguments(parser: argparse.ArgumentParser) -> None:
@@ -81,38 +86,24 @@ def listing(
 ) -> Callable[[Client, argparse.Namespace], int]:
     """Return a command that prints the rows of /v1/`resource` as a table.
 
-    `heads` are the column titles, and `cells` converts one row. With --rates, and for servers that come from
-    a pool, other columns are used.
+    `heads` are the column titles, and `cells` converts one row.
     """
 
     def run(client: Client, args: argparse.Namespace) -> int:
-        # The columns that identify a row, which --rates keeps: Server and Service, or only Service.
-        names = heads[: 2 if resource == "servers" else 1]
-
-        def rate_cells(row: Row) -> Sequence[Cell]:
-            """Return the names of the row, then its rates."""
-            counters = row["counters"] or {}
-            return (*cells(row)[: len(names)], *(str(counters.get(key, "-")) for key in RATES.values()))
-
         query = {name: getattr(args, name, None) for name in ("service", "server", "state")}
 
         def show() -> None:
             reply = client.get(f"/v1/{resource}", **query)
             if args.json:
                 print_json(reply)
-            elif reply[resource]:
-                columns: Sequence[str]
-                convert: Callable[[Row], Sequence[Cell]]
+            elif rows := reply[resource]:
                 if getattr(args, "rates", False):
-                    columns = (*names, *RATES)
-                    convert = rate_cells
-                elif cells is server_cells and any(map(is_from_a_pool, reply[resource])):
-                    columns = SOURCE_HEADS
-                    convert = source_cells
+                    columns = rate_columns(Columns(heads, cells))
+                elif resource == "servers" and any(map(is_from_a_pool, rows)):
+                    columns = Columns(SOURCE_HEADS, source_cells)
                 else:
-                    columns = heads
-                    convert = cells
-                lines = table(*with_names(columns, convert, reply[resource]), Colorizer())
+                    columns = Columns(heads, cells)
+                lines = table(*with_names(columns.heads, columns.cells, rows), Colorizer())
                 print("\n".join(lines))
             else:
                 print(nothing_found(resource, query))
@@ -120,6 +111,18 @@ def listing(
         return repeat(show, args.watch)
 
     return run
+
+
+def rate_columns(usual: Columns) -> Columns:
+    """Keep the columns up to Service, which identify a row, and replace the others by the rates."""
+    name_count = usual.heads.index("Service") + 1
+
+    def cells(row: Row) -> Sequence[Cell]:
+        counters = row["counters"] or {}
+        rates = [str(counters.get(key, "-")) for key in RATES.values()]
+        return (*usual.cells(row)[:name_count], *rates)
+
+    return Columns((*usual.heads[:name_count], *RATES), cells)
 
 
 def with_names(

@@ -262,6 +262,11 @@ def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[
     if not given["server"]:
         yield "this holds on this node alone, so its peers may serve the address"
         return
+    yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
+    yield f"run on each of the other nodes: {command_line(command, given)}"
+
+
+def command_line(command: str, given: Mapping[str, Any]) -> str:
     words = ["keepalive-ctl", command, given["server"]]
     if command == "weight":
         words.append(str(given["weight"]))
@@ -275,8 +280,7 @@ def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[
             words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
     if given.get("force"):
         words.append("--force")
-    yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
-    yield f"run on each of the other nodes: {shlex.join(words)}"
+    return shlex.join(words)
 
 
 def wait_drained(

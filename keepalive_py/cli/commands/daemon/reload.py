@@ -101,7 +101,11 @@ def run(client: Client, args: argparse.Namespace) -> int:
         accept=args.accept or None,
         keep_rollback=keep_rollback or None,
     )
-    config = wait_finished(client, reply)
+    return report_result(wait_finished(client, reply), args)
+
+
+def report_result(config: dict[str, Any], args: argparse.Namespace) -> int:
+    """Print the daemon's status after the reload, and return the exit status."""
     trial = config.get("trial") or NO_TRIAL_RESULT
     # This reload has succeeded. A refusal in the status belongs to a request that came during the trial.
     if args.trial is not None and trial["state"] == "passed":
