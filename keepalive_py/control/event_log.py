@@ -136,8 +136,8 @@ class EventLog:
             entry = self._append(at, event)
             if isinstance(event, ServerEvent):
                 server = sys.intern(vs_name(event.vs)), rs_name(event.vs, event.rs.endpoint)
-                kept = self.changes.get(server, ())[-(MAX_CHANGES - 1) :]
-                self.changes[server] = (*kept, entry)
+                recent = self.changes.get(server, ())[-(MAX_CHANGES - 1) :]
+                self.changes[server] = (*recent, entry)
 
     def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:
         """Add an event that is not one of health."""
@@ -166,7 +166,7 @@ class EventLog:
         for server in servers:
             self.changes.pop(server, None)
 
-    async def write_down(self) -> None:
+    async def render_all(self) -> None:
         """Render all entries. An unrendered event refers to the whole virtual server of its time, which would
         otherwise stay in memory after a reload."""
         entries = chain(self.ring, chain.from_iterable(self.changes.values()))

@@ -166,11 +166,11 @@ class Assembly:
         )
         writer = balancer.writer
         # The claim on the kernel's table. A daemon that runs no checks passes "" for its dataplane.
-        self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
+        self._table_claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
         forwarder = forwarder_of(dataplane)
         capabilities = Capabilities(forwarder)
-        self._settings = KernelSettings(dataplane, state, capabilities)
-        self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != MEMORY)
+        self._kernel_settings = KernelSettings(dataplane, state, capabilities)
+        self._keepalived_beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != MEMORY)
         self.pools = LivePools(reloader, balancer, state, host.open_resolver)
 
         # The virtual addresses: whether their services work, and their announcement.
@@ -261,7 +261,7 @@ class Assembly:
             lambda: node.drains.of(None, time.time()),
         )
         self.cluster = ClusterComponent(node_parts, host.open_gateway)
-        cluster_drains = ClusterDrains(balancer, self._tell_cluster)
+        cluster_drains = ClusterDrains(balancer, self._notify_cluster)
         node_description.completed_drains = cluster_drains.completed
 
         # Status and control: the dump files, the API and webhooks.
@@ -287,8 +287,8 @@ class Assembly:
             node,
             capabilities,  # before all components that query it
             ChangeLimits(writer),
-            self._claim,
-            self._settings,
+            self._table_claim,
+            self._kernel_settings,
             FormerDataplane(dataplane, state),
             access,
             limits,
@@ -319,7 +319,7 @@ class Assembly:
             balancer.flow_expiry,
             cluster_drains,
             bound_addresses,
-            self._beside,
+            self._keepalived_beside,
             self.cluster,  # after the overrides, which it changes
             self.pools,
             IgnoredSettings(running, dataplane.service_options),
@@ -363,8 +363,8 @@ class Assembly:
         """Claim and read the kernel's table. These are the steps of a start that can fail. Raises
         KeepaliveError, OSError."""
         try:
-            await self._beside.before_start()
-            await self._claim.start(self.balancer.running.config)
+            await self._keepalived_beside.before_start()
+            await self._table_claim.start(self.balancer.running.config)
             await self.balancer.adopt()
         except BaseException:
             await self.close()
@@ -381,8 +381,10 @@ class Assembly:
         balancer = self.balancer
         config = balancer.running.config
         basic.node.holders[:] = self._address_holders
-        basic.node.on_change = self._tell_cluster
-        basic.vrrp.connect(balancer.event_checks.bfd, lambda: balancer.services, self._settings.on_vrrp_role)
+        basic.node.on_change = self._notify_cluster
+        basic.vrrp.connect(
+            balancer.event_checks.bfd, lambda: balancer.services, self._kernel_settings.on_vrrp_role
+        )
         starting = Components(*(component for component in self.components if component not in running))
         await starting.prepare(config)  # subscribers of events exist from here on
         await balancer.start()
@@ -407,14 +409,14 @@ class Assembly:
     async def stop(self, *, keep_table: bool) -> None:
         """Stop as keepalived does: first the real servers leave the table, then the services."""
         await self._libraries.cancel()
-        keep_table = keep_table or await self._claim.is_shared()
+        keep_table = keep_table or await self._table_claim.is_shared()
         await self.components.release(keep_table=keep_table)
         self.components.on_events(await self.balancer.stop(keep_table=keep_table))
         await self.components.close(keep_table=keep_table)
 
     async def close(self) -> None:
         await self.balancer.writer.dataplane.close()
-        self._claim.give_up()
+        self._table_claim.give_up()
 
     # Callbacks for parts that are created before the part that they call.
 
@@ -424,6 +426,6 @@ class Assembly:
     def _withheld_services(self) -> Collection[ServiceKey]:
         return self._access.withheld()
 
-    def _tell_cluster(self) -> None:
+    def _notify_cluster(self) -> None:
         """Tell the cluster that this node's state has changed. The call needs no events for that."""
         self.cluster.on_events(())

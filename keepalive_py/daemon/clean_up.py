@@ -58,8 +58,8 @@ PROGRAMS: Final = frozenset((OURS, "keepalive_py", identity.KEEPALIVED))
 DUMMIES: Final = ("kavip", "kadrain", "kahold", LOCAL_INTERFACE)
 
 
-async def clean_up(state: StateDirectory, tell: Callable[[str], None]) -> list[str]:
-    """Remove everything, pass each line of progress to `tell`, and return the failures.
+async def clean_up(state: StateDirectory, report: Callable[[str], None]) -> list[str]:
+    """Remove everything, pass each line of progress to `report`, and return the failures.
 
     Raises ConflictError while a daemon runs that may still use these things.
     """
@@ -69,10 +69,10 @@ async def clean_up(state: StateDirectory, tell: Callable[[str], None]) -> list[s
             f"{managers[0]} runs in this network namespace: stop it first; nothing was removed"
         )
     failures = []
-    for step in (_vrrp, _addresses, _services, _settings):
+    for step in (_clean_vrrp, _clean_addresses, _clean_services, _restore_settings):
         try:
             async for line in step(state):
-                tell(line)
+                report(line)
         except (KeepaliveError, OSError) as error:
             failures.append(str(error))
     return failures + [str(problem) for problem in registry.current().problems()]
@@ -96,7 +96,7 @@ def _other_daemons() -> Iterator[Manager]:
                 yield daemon
 
 
-async def _vrrp(state: StateDirectory) -> AsyncIterator[str]:
+async def _clean_vrrp(state: StateDirectory) -> AsyncIterator[str]:
     """Undo what VRRP has recorded in the state directory, by configuring it with no interfaces at all."""
     kernel = LinuxKernel(state.path)
     interfaces = HostInterfaces(lambda event: None, kernel)
@@ -110,7 +110,7 @@ async def _vrrp(state: StateDirectory) -> AsyncIterator[str]:
         yield "removed the addresses, routes, interfaces and sysctls of VRRP"
 
 
-async def _addresses(state: StateDirectory) -> AsyncIterator[str]:
+async def _clean_addresses(state: StateDirectory) -> AsyncIterator[str]:
     for line in await asyncio.to_thread(lambda: list(_remove_addresses(state))):  # pyroute2 has its own loop
         yield line
 
@@ -131,7 +131,7 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
                 raise KeepaliveError("; ".join(outcome.refused))
             for address in outcome.moved:
                 yield f"removed the address {address}"
-        in_use = {own.ifindex for own in kernel.addresses() if not own.address.is_link_local}
+        in_use = {assigned.ifindex for assigned in kernel.addresses() if not assigned.address.is_link_local}
         for link in filter(None, map(links.get, DUMMIES)):
             if link.kind == "dummy" and link.ifindex not in in_use:
                 with iproute(f"remove the interface {link.name}") as route:
@@ -157,12 +157,12 @@ def _return_adopted(placement: AddressPlacement[str], record: address_ownership.
     placement.adoptable = record.adopted
 
 
-async def _services(state: StateDirectory) -> AsyncIterator[str]:
+async def _clean_services(state: StateDirectory) -> AsyncIterator[str]:
     """Remove our services and nftables tables. If a service cannot be removed, the tables stay, so that it
     keeps its access lists."""
     has_nftables = nft_inventory.generation(None) is not None
     if _has_ipvs():
-        async with _opened(IPVS) as ipvs:
+        async with _open_dataplane(IPVS) as ipvs:
             table = await ipvs.read()
             guarded = guarded_services(None) if has_nftables else ()
             ours = table.keys() & {*owned_before(state), *ipvs.services_in_rules(), *guarded}
@@ -181,12 +181,12 @@ async def _services(state: StateDirectory) -> AsyncIterator[str]:
         nft_inventory.remove(tables, None)
         for nft_table in tables:
             yield f"removed the nftables table {nft_table}"
-    async for line in _dpvs_services(state):
+    async for line in _clean_dpvs_services(state):
         yield line
     remember_owned(state, ())
 
 
-async def _dpvs_services(state: StateDirectory) -> AsyncIterator[str]:
+async def _clean_dpvs_services(state: StateDirectory) -> AsyncIterator[str]:
     agent = recorded_agent(state)
     owned = set(owned_before(state))
     if agent is None or not owned:
@@ -206,14 +206,14 @@ async def _dpvs_services(state: StateDirectory) -> AsyncIterator[str]:
         yield f"removed the service {key} from DPVS"
 
 
-async def _settings(state: StateDirectory) -> AsyncIterator[str]:
+async def _restore_settings(state: StateDirectory) -> AsyncIterator[str]:
     """Undo the remaining changes of the kernel: the insertion of client addresses, the IPVS sysctls, the
     timeouts and the sync daemons. The first two are undone by applying an empty configuration.
     """
     await OptionInserter(IPVS, state).configure(Config())
     IpvsSwitches(state).require(())
     if name := recorded_dataplane(state, IPVS if _has_ipvs() else NFTABLES):
-        async with _opened(name) as dataplane:
+        async with _open_dataplane(name) as dataplane:
             await KernelSettings(dataplane, state).undo_recorded()
         yield "restored the timeouts and sync daemons"
 
@@ -224,7 +224,7 @@ def _has_ipvs() -> bool:
 
 
 @contextlib.asynccontextmanager
-async def _opened(name: str) -> AsyncIterator[FullnatSnatDataplane | NftablesDataplane]:
+async def _open_dataplane(name: str) -> AsyncIterator[FullnatSnatDataplane | NftablesDataplane]:
     dataplane = FullnatSnatDataplane() if name == IPVS else NftablesDataplane()
     await dataplane.open()
     try:

@@ -78,13 +78,13 @@ class Components:
 
     async def prepare(self, config: Config) -> None:
         for component in self:
-            await self._apply(component.name, "prepare", component.prepare, config)
+            await self._run_step(component.name, "prepare", component.prepare, config)
 
     async def configure(self, config: Config) -> None:
         for component in self:
-            await self._apply(component.name, "configure", component.configure, config)
+            await self._run_step(component.name, "configure", component.configure, config)
 
-    async def _apply(
+    async def _run_step(
         self, name: str, step: str, apply: Callable[[Config], Awaitable[None]], config: Config
     ) -> None:
         """Run one step of one component. An exception is reported as a problem until the same step succeeds.
@@ -92,7 +92,7 @@ class Components:
         try:
             await apply(config)
         except Exception as error:
-            self._hold_failure(name, step, error)
+            self._report_failure(name, step, error)
         else:
             # The step has succeeded, so clear the problem of its earlier failure, if there is one.
             self._registry.hold((name, step), [])
@@ -109,17 +109,17 @@ class Components:
             except Exception as error:
                 # The next change of pools does not repair this failure; only a reload does. So the problem is
                 # filed under the reload's step, whose success clears it. `follow_pools` does the same.
-                self._hold_failure(component.name, "prepare", error)
+                self._report_failure(component.name, "prepare", error)
 
     async def follow_pools(self, change: PoolChange) -> None:
         for component in self:
             try:
                 await component.follow_pools(change)
             except Exception as error:
-                self._hold_failure(component.name, "configure", error)
+                self._report_failure(component.name, "configure", error)
 
-    def _hold_failure(self, name: str, step: str, error: Exception) -> None:
-        """Log the exception, and report it as a problem until `_apply` succeeds with the same step."""
+    def _report_failure(self, name: str, step: str, error: Exception) -> None:
+        """Log the exception, and report it as a problem until `_run_step` succeeds with the same step."""
         log.traceback_of(name, error)
         what = "it has not taken the configuration"
         evidence = f"{step}: {evidence_of(error)}"

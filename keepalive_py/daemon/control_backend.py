@@ -2,7 +2,7 @@
 
 The handlers in `control.resources` call `ControlBackend`. Names that recur here:
 
-- `wanted` has the arguments of a request, and `by` is the name of its caller.
+- `request` has the arguments of a request, and `by` is the name of its caller.
 - A context (`status.context`) is the daemon's state plus the kernel's counters.
 - `servers=False` leaves out the metrics and counters of the single real servers.
 - `names` limits a request to the virtual servers with these names, for a team's token (`team_backend`).
@@ -124,11 +124,11 @@ class ControlBackend:
 
     async def refresh(self) -> None:
         # After a reload the cached responses are stale. A reload by a signal does not pass through the API,
-        # so it is detected here. `forgives` also lifts the rate limit that readers have earned with those
-        # responses.
+        # so it is detected here. `resets_limits` also lifts the rate limit that readers have earned with
+        # those responses.
         if self._cached_for != self._configurations.applied_at:
             self._cached_for = self._configurations.applied_at
-            self.response_cache.clear(forgives=True)
+            self.response_cache.clear(resets_limits=True)
         await self._components.refresh()
 
     def unready_reasons(self) -> list[str]:
@@ -203,24 +203,24 @@ class ControlBackend:
         status = self._components.status()[VrrpComponent.name]
         return {"instances": [], "groups": {}, "drained": "", **status}
 
-    async def listing(self, what: str, wanted: Mapping[str, Any]) -> list[bytes]:
-        """Return a list as chunks of JSON. `what` is "snapshot" or a key of ROWS."""
+    async def listing(self, resource: str, request: Mapping[str, Any]) -> list[bytes]:
+        """Return a list as chunks of JSON. `resource` is "snapshot" or a key of ROWS."""
         selector = self._balancer.select(
-            wanted.get("service", ""), wanted.get("server", ""), wanted.get("state", "")
+            request.get("service", ""), request.get("server", ""), request.get("state", "")
         )
         context = await self.read_context(selector)
         head: Json = {"at": round(time.time(), 3)}
-        if what == "overview":
+        if resource == "overview":
             announcer = self._components.status()[Announcer.name] or None
             head |= {"summary": self.status(), "announcer": announcer, "vrrp": self.vrrp()}
             head["cluster"] = cluster_summary(self.cluster())
-        if what == "snapshot":
+        if resource == "snapshot":
             return await encode_rows(
                 {**head, **sections(context), "webhooks": self.webhooks()},
                 "virtual_servers",
                 service_rows(context, selector),
             )
-        return await encode_rows(head, what, ROWS[what](context, selector))
+        return await encode_rows(head, resource, ROWS[resource](context, selector))
 
     def config_state(self) -> Configurations:
         return self._configurations
@@ -273,7 +273,7 @@ class ControlBackend:
         If the `selector` names a service or a server, the counters of other services may be missing.
         """
         if selector is not None and (selector.service or selector.server) and self._reads_single_services():
-            return await self._context_of(await self._selected_keys(selector))
+            return await self._context_with_counters(await self._selected_keys(selector))
         now = time.monotonic()
         if now - self._counters_read_at > MAX_COUNTER_AGE:
             self._counters_read_at = now
@@ -285,7 +285,7 @@ class ControlBackend:
         if not self._reads_single_services():
             return await self.read_context()
         overrides = list(self._balancer.overrides.overrides.by_key.values())
-        return await self._context_of(await keys_named_by(self._balancer, overrides))
+        return await self._context_with_counters(await keys_named_by(self._balancer, overrides))
 
     def _reads_single_services(self) -> bool:
         """Return whether the dataplane can read the counters of single services. Other dataplanes read all
@@ -293,7 +293,7 @@ class ControlBackend:
         """
         return self._balancer.writer.dataplane.name == IPVS
 
-    async def _context_of(self, keys: list[ServiceKey]) -> SnapshotContext:
+    async def _context_with_counters(self, keys: list[ServiceKey]) -> SnapshotContext:
         return dataclasses.replace(self._context, counters=await self._read_counters(keys=keys))
 
     async def _selected_keys(self, selector: Selector) -> list[ServiceKey]:
@@ -331,45 +331,45 @@ class ControlBackend:
                         started += 1
         return started
 
-    async def list_overrides(self, wanted: Mapping[str, Any]) -> shapes.Overrides:
-        selector = self._balancer.select(wanted["service"], wanted["server"])
+    async def list_overrides(self, request: Mapping[str, Any]) -> shapes.Overrides:
+        selector = self._balancer.select(request["service"], request["server"])
         return {
             "persisted": self._balancer.overrides.is_persistent,
             "overrides": await self.override_requests().describe(await self.overrides_context(), selector),
             "addresses": self._drains.describe(),
         }
 
-    async def create_override(self, wanted: Mapping[str, Any], by: str) -> Json:
+    async def create_override(self, request: Mapping[str, Any], by: str) -> Json:
         """Override a real server, or drain an address or the whole node.
 
         To drain a whole node of a cluster, first take the cluster's maintenance lock (`begin_outage`), and
         release it if the drain is refused.
         """
-        if target_of(wanted) == "server":
-            return {**await self.override_requests().create(wanted, by), **self.reach()}
-        membership = self._membership if wanted["node"] else None
+        if target_of(request) == "server":
+            return {**await self.override_requests().create(request, by), **self.peer_warning()}
+        membership = self._membership if request["node"] else None
         if membership is None:
-            return {**await self._drains.create(wanted, by), **self.reach()}
-        if not wanted["force"]:
-            self._check_departure(membership)
-        reason = wanted["reason"]
-        seconds = wanted["seconds"]
-        await membership.begin_outage(DRAINED, by, reason, seconds, force=wanted["force"])
+            return {**await self._drains.create(request, by), **self.peer_warning()}
+        if not request["force"]:
+            self._require_safe_to_leave(membership)
+        reason = request["reason"]
+        seconds = request["seconds"]
+        await membership.begin_outage(DRAINED, by, reason, seconds, force=request["force"])
         try:
-            return await self._drains.create(wanted, by)
+            return await self._drains.create(request, by)
         except ApiError:
             await membership.end_outage()
             raise
 
-    async def delete_override(self, wanted: Mapping[str, Any], by: str) -> Json:
-        if target_of(wanted) == "server":
-            return {**await self.override_requests().delete(wanted, by), **self.reach()}
-        deleted = await self._drains.delete(wanted, by)
-        if wanted["node"] and self._membership is not None:
+    async def delete_override(self, request: Mapping[str, Any], by: str) -> Json:
+        if target_of(request) == "server":
+            return {**await self.override_requests().delete(request, by), **self.peer_warning()}
+        deleted = await self._drains.delete(request, by)
+        if request["node"] and self._membership is not None:
             await self._membership.end_outage()
-        return {**deleted, **self.reach()}
+        return {**deleted, **self.peer_warning()}
 
-    def reach(self) -> Json:
+    def peer_warning(self) -> Json:
         """Return the field of a response that warns that an override applies only to this node.
 
         The field lists the features, such as VRRP, through which other nodes may get the same clients. In a
@@ -377,7 +377,7 @@ class ControlBackend:
         """
         return {"peers_not_reached": [] if self._membership else shared_by(self._context.config)}
 
-    def _check_departure(self, membership: Membership) -> None:
+    def _require_safe_to_leave(self, membership: Membership) -> None:
         """Raise ApiError if another node is out of service, or too few others can serve our addresses."""
         membership.check_departure(self._components.get(Node).addresses())
 
@@ -387,7 +387,7 @@ class ControlBackend:
         membership = self._membership
         if membership is not None:
             try:
-                self._check_departure(membership)
+                self._require_safe_to_leave(membership)
             except ApiError as error:
                 return error.message
             if membership.etcd_error:
@@ -433,7 +433,7 @@ def count_servers(services: list[ServiceState], emptied_by_override: int) -> sha
         "servers": {
             "total": len(servers),
             "alive": sum(server.alive for server in servers),
-            "kept_despite_failure": sum(server.held for server in servers),
+            "kept_despite_failure": sum(server.kept_despite_failure for server in servers),
             "suppressed": sum(server.suppressed for server in servers),
         },
     }

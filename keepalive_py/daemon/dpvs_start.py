@@ -24,9 +24,9 @@ __all__ = ["DpvsStart"]
 INTERVAL: Final = 0.5  # s
 # Seconds of silence after which DPVS counts as dead, if nothing else tells whether it runs. They leave time
 # for a restart of the agent.
-PATIENCE: Final = 5.0
+MAX_SILENCE: Final = 5.0
 # Errors that waiting cannot end: another program answers, or permission is denied.
-LASTING: Final = (errno.EPROTO, errno.EACCES, errno.EPERM)
+PERMANENT_ERRORS: Final = (errno.EPROTO, errno.EACCES, errno.EPERM)
 
 
 class DpvsStart:
@@ -80,7 +80,7 @@ class DpvsStart:
         try:
             await self._dataplane.counters()
         except KernelError as error:
-            if error.errno in LASTING:
+            if error.errno in PERMANENT_ERRORS:
                 raise
             return str(error)
         return ""
@@ -90,7 +90,7 @@ class DpvsStart:
             return await self._dataplane.is_dead()
         if await self._process.is_listening():
             self._last_sign_of_life = time.monotonic()
-        return time.monotonic() - self._last_sign_of_life > PATIENCE
+        return time.monotonic() - self._last_sign_of_life > MAX_SILENCE
 
     async def _withdraw(self, why: str) -> None:
         if self._announcer is None:

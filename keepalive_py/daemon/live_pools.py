@@ -88,7 +88,8 @@ Counters = Mapping[ServiceKey, ServiceCounters]
 class LivePools(Component):
     """The component that keeps the real servers of the running configuration in step with their sources.
 
-    It is idle while no virtual server has a pool. `pools.membership.PoolMembership` explains why its actions are safe.
+    It is idle while no virtual server has a pool. `pools.membership.PoolMembership` explains why its actions
+    are safe.
     """
 
     name: ClassVar[str] = "pools"
@@ -107,10 +108,13 @@ class LivePools(Component):
         self._followers = Followers(open_resolver, self._on_dns_change)
         self.look_up = self._followers.look_up
 
-        # These three hold the keys of memberships in `_memberships`. The memberships in the two sets need a review.
+        # These three hold the keys of memberships in `_memberships`. The memberships in the two sets need a
+        # review.
         self._subscribers: dict[Subscription, list[str]] = {}  # the memberships that use each DNS query
-        self._with_news: set[str] = set()  # memberships whose DNS has changed since their last review
-        self._with_failures: set[str] = set()  # memberships in which a server may have failed since then
+        self._keys_with_dns_changes: set[str] = (
+            set()
+        )  # memberships whose DNS has changed since their last review
+        self._keys_with_failures: set[str] = set()  # memberships in which a server may have failed since then
 
         # Until this time (of `_now`), saved servers wait for the first DNS answers. The first `configure`
         # sets it, because the queries begin there.
@@ -121,7 +125,7 @@ class LivePools(Component):
 
         # Reading the connection counts of draining servers is rate-limited.
         self._count_pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=0)
-        self._next_count = 0.0  # on the clock of `_now`
+        self._next_count_at = 0.0  # on the clock of `_now`
 
         # The memberships as they are in the state directory, and the signal to save them again.
         self._saved: dict[str, SavedMembership] = {}
@@ -152,8 +156,8 @@ class LivePools(Component):
         running.replace(loaded, self._memberships.effective())
 
     async def _restore(self, written: Config) -> None:
-        """Fill the memberships with the saved servers, then with those in the kernel's table. The table may have
-        newer servers, and there may be no state directory."""
+        """Fill the memberships with the saved servers, then with those in the kernel's table. The table may
+        have newer servers, and there may be no state directory."""
         time_slice = TimeSlice()
         for key, saved in self._saved.items():
             membership = self._memberships.by_key.get(key)
@@ -208,8 +212,10 @@ class LivePools(Component):
         for key, membership in self._memberships.by_key.items():
             for listing in membership.listings.values():
                 self._subscribers.setdefault(subscription_of(listing.pool), []).append(key)
-        self._with_news.update(changed)
-        self._with_failures.update(changed)  # a start or a reload can bring failed servers without an event
+        self._keys_with_dns_changes.update(changed)
+        self._keys_with_failures.update(
+            changed
+        )  # a start or a reload can bring failed servers without an event
         return changed
 
     async def review_reload(self, config: Config) -> list[Reason]:
@@ -230,13 +236,13 @@ class LivePools(Component):
     async def follow_pools(self, change: PoolChange) -> None:
         # A server may have rejoined its pool in the failed state, so review these memberships for failures.
         for vs in change.after.virtual_servers:
-            self._with_failures.update(self._memberships.keys_like(vs))
+            self._keys_with_failures.update(self._memberships.keys_like(vs))
         self._review_soon()
 
     def _review_soon(self) -> None:
         if not self._tasks and (self._memberships.by_key or self._saved):
-            self._tasks.append(start_task(self._run(), self.name))
-            self._tasks.append(start_task(self._keep_saved(), "saved pools"))
+            self._tasks.append(start_task(self._review_loop(), self.name))
+            self._tasks.append(start_task(self._save_loop(), "saved pools"))
         self._wake.set()
 
     async def release(self, *, keep_table: bool) -> None:
@@ -249,16 +255,16 @@ class LivePools(Component):
     # ------------------------------------------------------------ between reloads
 
     def _on_dns_change(self, subscription: Subscription) -> None:
-        self._with_news.update(self._subscribers.get(subscription, ()))
+        self._keys_with_dns_changes.update(self._subscribers.get(subscription, ()))
         self._wake.set()
 
     def on_events(self, events: Sequence[Event]) -> None:
         for event in events:
             if isinstance(event, CheckFailed | ServerDown) and event.rs.source:
-                self._with_failures.update(self._memberships.keys_like(event.vs))
+                self._keys_with_failures.update(self._memberships.keys_like(event.vs))
                 self._wake.set()
 
-    async def _run(self) -> None:
+    async def _review_loop(self) -> None:
         """Review the memberships after each wake-up, and at intervals while a membership is moving."""
         while True:
             with contextlib.suppress(TimeoutError):
@@ -270,22 +276,22 @@ class LivePools(Component):
             self._wake.clear()
             async with self._reloader.lock:
                 with log.attempt("the change of pools"):
-                    await self._follow_changes()
+                    await self._review_and_apply()
 
     def _review_interval(self) -> float | None:
         """Return the seconds until the next review; None while only a change can make one necessary."""
-        moving = [membership for membership in self._memberships.by_key.values() if membership.is_moving]
+        polled = [membership for membership in self._memberships.by_key.values() if membership.needs_polling]
         if any(
-            membership.awaits_answer or membership.leavers_in(Departure.STANDING_IN) for membership in moving
+            membership.awaits_answer or membership.leavers_in(Departure.STANDING_IN) for membership in polled
         ):
             return HANDOVER_INTERVAL
-        return DRAIN_INTERVAL if moving else None
+        return DRAIN_INTERVAL if polled else None
 
-    async def _follow_changes(self) -> None:
+    async def _review_and_apply(self) -> None:
         memberships = self._memberships.by_key
-        changed = self._with_news | self._with_failures
-        self._with_failures = set()
-        keys = [key for key, membership in memberships.items() if membership.is_moving or key in changed]
+        changed = self._keys_with_dns_changes | self._keys_with_failures
+        self._keys_with_failures = set()
+        keys = [key for key, membership in memberships.items() if membership.needs_polling or key in changed]
         await self._review(keys, await self._read_counters(keys))
         effective = self._memberships.effective()
         running = self._reloader.running
@@ -297,29 +303,29 @@ class LivePools(Component):
     async def _read_counters(self, keys: list[str]) -> Counters:
         """Return the counters of these pools if a drain depends on them, and {} if they are unknown.
 
-        Reads are rate-limited by `_next_count`, except when a drain has reached its timeout.
+        Reads are rate-limited by `_next_count_at`, except when a drain has reached its timeout.
         """
         began = self._now()
         memberships = [self._memberships.by_key[key] for key in keys]
         is_needed = any(
-            membership.needs_connections(began, is_shared=self._is_shared(membership))
+            membership.needs_connections(began, is_shared=self._drains_in_lockstep(membership))
             for membership in memberships
         )
-        # With `is_shared`, a membership needs the counts only once a drain has reached its timeout. So passing
-        # True for every membership asks whether any drain has timed out.
+        # With `is_shared`, a membership needs the counts only once a drain has reached its timeout. So
+        # passing True for every membership asks whether any drain has timed out.
         is_timed_out = any(membership.needs_connections(began, is_shared=True) for membership in memberships)
-        if not is_timed_out and (not is_needed or began < self._next_count):
+        if not is_timed_out and (not is_needed or began < self._next_count_at):
             return {}
         services = self._memberships.pair_with(self._balancer.services)
-        wanted = keys_of(self._balancer, [services[key] for key in keys if key in services])
+        service_keys = keys_of(self._balancer, [services[key] for key in keys if key in services])
         try:
-            return await counters_of(self._balancer.writer.dataplane, wanted)
+            return await counters_of(self._balancer.writer.dataplane, service_keys)
         except (KeepaliveError, OSError):
             return {}  # the drains last until their timeout
         finally:
-            self._next_count = began + self._count_pace.after(self._now() - began)
+            self._next_count_at = began + self._count_pace.after(self._now() - began)
 
-    def _is_shared(self, membership: PoolMembership) -> bool:
+    def _drains_in_lockstep(self, membership: PoolMembership) -> bool:
         """Return whether a drain has to last equally long on all nodes. That is so with a hashing scheduler,
         where a server with weight 0 still has its share of the hashes, and with replication, where the
         removal of a server deletes the replicas of its connections."""
@@ -333,7 +339,7 @@ class LivePools(Component):
         for key in keys:
             membership = self._memberships.by_key[key]
             service = services.get(key)
-            self._take_replies(key, membership)
+            self._apply_dns_replies(key, membership)
             observations = self._observe(membership, service, counters)
             is_changed = membership.review(observations)
             if service is not None:
@@ -342,18 +348,18 @@ class LivePools(Component):
                 self._remove_finished(membership, service, observations)
             await time_slice.checkpoint()
 
-    def _followed(self, membership: PoolMembership) -> Iterator[tuple[Listing, Follower]]:
+    def _listings_with_followers(self, membership: PoolMembership) -> Iterator[tuple[Listing, Follower]]:
         for listing in membership.listings.values():
             follower = self._followers.get(subscription_of(listing.pool))
             if follower is not None:
                 yield listing, follower
 
-    def _take_replies(self, key: str, membership: PoolMembership) -> None:
+    def _apply_dns_replies(self, key: str, membership: PoolMembership) -> None:
         """Pass the latest DNS answers and failures to the membership, if there are new ones."""
-        if key not in self._with_news:
+        if key not in self._keys_with_dns_changes:
             return
-        self._with_news.discard(key)
-        for listing, follower in self._followed(membership):
+        self._keys_with_dns_changes.discard(key)
+        for listing, follower in self._listings_with_followers(membership):
             if follower.answer is not None and not follower.is_denied:
                 listing.take_answer(membership.written, follower.answer, self._now())
             if follower.failure is not None:
@@ -364,13 +370,20 @@ class LivePools(Component):
     ) -> Observations:
         """Collect what a review needs. `service` is None for a virtual server that does not run yet."""
         now = self._now()
-        replies = sum(bool(follower.answer or follower.failure) for _, follower in self._followed(membership))
+        replies = sum(
+            bool(follower.answer or follower.failure)
+            for _, follower in self._listings_with_followers(membership)
+        )
         is_pending = replies < len(membership.listings) and now < self._answer_deadline
         if service is None:
-            return Observations(now, is_shared=self._is_shared(membership), is_answer_pending=is_pending)
+            return Observations(
+                now, is_shared=self._drains_in_lockstep(membership), is_answer_pending=is_pending
+            )
         failures = failures_of(service, now - self._clock_offset)
         connections = self._count_connections(service, counters) if counters else {}
-        return Observations(now, service, connections, self._is_shared(membership), failures, is_pending)
+        return Observations(
+            now, service, connections, self._drains_in_lockstep(membership), failures, is_pending
+        )
 
     def _remove_finished(
         self, membership: PoolMembership, service: ServiceState, observations: Observations
@@ -393,13 +406,13 @@ class LivePools(Component):
 
     def _find_problems(self) -> Iterator[Problem]:
         for membership in self._memberships.by_key.values():
-            for listing, follower in self._followed(membership):
+            for listing, follower in self._listings_with_followers(membership):
                 yield from listing_problems(membership, listing, follower.answer, follower.failure)
             yield from retained_server_problems(membership, self._now())
 
     # ------------------------------------------------------------ the state directory
 
-    async def _keep_saved(self) -> None:
+    async def _save_loop(self) -> None:
         """Save in a task of its own, so that a slow disk delays no change of the table."""
         while True:
             await self._is_unsaved.wait()

@@ -81,7 +81,8 @@ class DaemonRuntime:
     """One run of the daemon, from the first configuration to the exit status.
 
     `run` calls `build`, `start` and, after a signal, `stop`. A node that runs only VRRP starts with just the
-    basic parts. It "grows" when a reload, a request or a dump needs more: `grow` then creates the assembly.
+    basic parts. It "grows" when a reload, a request or a dump needs more: `ensure_assembly` then creates the
+    assembly.
     """
 
     # These attributes exist only after `build`.
@@ -162,7 +163,7 @@ class DaemonRuntime:
         """Create the parts of the daemon. Raises KeepaliveError, OSError if the dataplane does not open."""
         basic = self.basic = self.create_basic_parts()
         self.reloader = Reloader(
-            self.options, self.running, basic, self.grow_for, self.history, self.host.load_config,
+            self.options, self.running, basic, self.ensure_assembly_for, self.history, self.host.load_config,
             self.credentials, self.systemd, self.paths.reload_flag,
         )  # fmt: skip
         self.life_cycle = LifeCycle(self.reloader, self.reload_requested, self.create_trial)
@@ -258,7 +259,7 @@ class DaemonRuntime:
         actions = {name: handlers[number] for name, number in DBUS_METHODS.items()}
         return Assembly(self.basic, self.reloader, self.life_cycle, host, dataplane, actions)
 
-    async def grow(self) -> Assembly:
+    async def ensure_assembly(self) -> Assembly:
         """Add the load balancer and all other parts to a node that runs only VRRP, wholly or not at all. They
         start with the running configuration, which has no work for them yet.
 
@@ -281,33 +282,33 @@ class DaemonRuntime:
             await assembly.start(running)
         return self.assembly
 
-    async def grow_for(self, config: Config) -> None:
+    async def ensure_assembly_for(self, config: Config) -> None:
         """Create the assembly before a reload to `config`, if that needs it. Raises KeepaliveError."""
         if not is_vrrp_only(config, self.options):
-            assembly = await self.grow()
+            assembly = await self.ensure_assembly()
             await assembly.import_libraries()
 
-    async def require(self) -> Assembly:
+    async def require_assembly(self) -> Assembly:
         """Return the assembly for a request or a dump, and create it if necessary. Cancelling the caller does
         not interrupt that. Raises KeepaliveError."""
 
-        async def grow() -> Assembly:
+        async def assemble_under_lock() -> Assembly:
             async with self.reloader.lock:
-                return await self.grow()
+                return await self.ensure_assembly()
 
         if self.assembly is not None and self.assembly.is_started:
             return self.assembly
-        return await asyncio.shield(grow())
+        return await asyncio.shield(assemble_under_lock())
 
     def create_trial(self) -> ChangeTrial:
         assert self.assembly is not None, "only the API and the cluster ask for a trial"
         return self.assembly.create_trial()
 
     async def api_backend(self) -> Backend:
-        return (await self.require()).backend
+        return (await self.require_assembly()).backend
 
     async def balancer_dumps(self) -> BalancerDumps:
-        assembly = await self.require()
+        assembly = await self.require_assembly()
         await assembly.components.refresh()
         return assembly.dumps
 
@@ -366,7 +367,7 @@ class DaemonRuntime:
             self.systemd.stopping()
         log.info("Stopping")
         await cancel_and_wait(self.tasks)
-        # The lock waits for a request or a dump that is creating the assembly (`require`).
+        # The lock waits for a request or a dump that is creating the assembly (`require_assembly`).
         async with self.reloader.lock:
             if self.assembly is not None:
                 await self.assembly.stop(keep_table=keep_table)

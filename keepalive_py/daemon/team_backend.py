@@ -67,22 +67,22 @@ class TeamBackend:
     def _select(self, service: str = "", server: str = "", state: str = "") -> Selector:
         return self._balancer.select(service, server, state, self._names)
 
-    def _is_own(self, spelling: str) -> bool:
+    def _belongs_to_team(self, spelling: str) -> bool:
         return self._balancer.name_of(spelling) in self._names
 
-    def _own_items(self, by_service: Mapping[str, Any]) -> Json:
-        return {spelling: value for spelling, value in by_service.items() if self._is_own(spelling)}
+    def _team_items(self, by_service: Mapping[str, Any]) -> Json:
+        return {spelling: value for spelling, value in by_service.items() if self._belongs_to_team(spelling)}
 
     def _problems(self) -> list[shapes.Problem]:
-        problems = problems_of(self._components.problems(), self._is_own, self._address_states())
+        problems = problems_of(self._components.problems(), self._belongs_to_team, self._address_states())
         return [problem.as_json() for problem in problems]
 
     def _address_states(self) -> dict[str, str]:
         """Return the states of those addresses of these services that BGP or VRRP brings to this node."""
         states = self._components.get(Node).states()
         services = self._select().services(self._balancer.services)
-        own = [address for service in services for address in service.virtual_addresses()]
-        return {str(address): states[address].value for address in own if address in states}
+        addresses = [address for service in services for address in service.virtual_addresses()]
+        return {str(address): states[address].value for address in addresses if address in states}
 
     def status(self) -> shapes.TeamStatus:
         balancer = self._balancer
@@ -104,17 +104,19 @@ class TeamBackend:
             "overrides": sum(service in spellings for service, _ in balancer.overrides.overrides.by_key),
             "addresses": self._address_states(),
             "problems": self._problems(),
-            "refused_packets": self._own_items(self._components.get(AccessLists).status()),
+            "refused_packets": self._team_items(self._components.get(AccessLists).status()),
             "config_files": [],
         }
 
-    async def listing(self, what: str, wanted: Mapping[str, Any]) -> list[bytes]:
-        selector = self._select(wanted.get("service", ""), wanted.get("server", ""), wanted.get("state", ""))
+    async def listing(self, resource: str, request: Mapping[str, Any]) -> list[bytes]:
+        selector = self._select(
+            request.get("service", ""), request.get("server", ""), request.get("state", "")
+        )
         context = await self._backend.read_context(selector)
         head: Json = {"at": round(time.time(), 3)}
-        if what == "overview":
+        if resource == "overview":
             head |= {"summary": self.status(), "announcer": None, "vrrp": NO_VRRP, "cluster": None}
-        return await encode_rows(head, what, ROWS[what](context, selector))
+        return await encode_rows(head, resource, ROWS[resource](context, selector))
 
     async def metrics(self, *, servers: bool = True) -> CompressedBody:
         out = Exposition()
@@ -124,8 +126,8 @@ class TeamBackend:
         handshakes = {str(key): NO_HANDSHAKES for key in diagnosis.services_without_handshakes()}
         client_metrics(
             out,
-            self._own_items(self._components.get(AccessLists).status()),
-            self._own_items({**handshakes, **diagnosis.status()}),
+            self._team_items(self._components.get(AccessLists).status()),
+            self._team_items({**handshakes, **diagnosis.status()}),
         )
         context = await self._backend.metrics_context(servers=servers)
         services = list(self._select().services(self._balancer.services))
@@ -134,8 +136,8 @@ class TeamBackend:
     def run_checks(self, service: str, server: str) -> int:
         return self._backend.run_checks(service, server, self._names)
 
-    async def list_overrides(self, wanted: Mapping[str, Any]) -> shapes.Overrides:
-        selector = self._select(wanted["service"], wanted["server"])
+    async def list_overrides(self, request: Mapping[str, Any]) -> shapes.Overrides:
+        selector = self._select(request["service"], request["server"])
         requests = self._backend.override_requests(self._names)
         return {
             "persisted": self._balancer.overrides.is_persistent,
@@ -143,15 +145,15 @@ class TeamBackend:
             "addresses": [],
         }
 
-    async def create_override(self, wanted: Mapping[str, Any], by: str) -> Json:
-        _require_server(wanted)
-        created = await self._backend.override_requests(self._names).create(wanted, by)
-        return {**created, **self._backend.reach()}
+    async def create_override(self, request: Mapping[str, Any], by: str) -> Json:
+        _require_server(request)
+        created = await self._backend.override_requests(self._names).create(request, by)
+        return {**created, **self._backend.peer_warning()}
 
-    async def delete_override(self, wanted: Mapping[str, Any], by: str) -> Json:
-        _require_server(wanted)
-        deleted = await self._backend.override_requests(self._names).delete(wanted, by)
-        return {**deleted, **self._backend.reach()}
+    async def delete_override(self, request: Mapping[str, Any], by: str) -> Json:
+        _require_server(request)
+        deleted = await self._backend.override_requests(self._names).delete(request, by)
+        return {**deleted, **self._backend.peer_warning()}
 
 
 def _require_server(request: Mapping[str, Any]) -> None:

@@ -79,13 +79,13 @@ async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: Lo
         # The new program will find the hold, ignore the files, and continue with the running configuration.
         return ""
     running = reloader.running.loaded
-    verdict = validate_reload(reloader.options, running, files, life_cycle.hold_reasons(files))
+    validation = validate_reload(reloader.options, running, files, life_cycle.hold_reasons(files))
     # The checks so far need no component. For changed files, ask the components too.
-    if not verdict.refusal and files.capture.digest != running.capture.digest:
+    if not validation.refusal and files.capture.digest != running.capture.digest:
         if life_cycle.state is State.REFUSED_BY_HOST:
             return "the last reload was refused for a reason of this host; reload successfully first"
         async with reloader.lock:
-            verdict = await reloader.verdict(files)
-        if ReasonKind.NEEDS_RESTART in verdict.kinds:
+            validation = await reloader.validate(files)
+        if ReasonKind.NEEDS_RESTART in validation.kinds:
             return ""  # only the new program has the code for these files
-    return f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")
+    return f"{validation.refusal}; {validation.remedy}".removesuffix("; ")

@@ -6,7 +6,7 @@ The decision has four stages:
    be installed, an operator's override, its removal from a dynamic pool, its checks, flap damping, an
    ejection (its clients fail), or a weight of 0. Each cause is one attribute, which one module sets.
 2. The minimum. depool_threshold keeps some failed primary servers in the pool. Such a server is called *held*
-   (`ServerState.held`) or *kept* (`State.KEPT`, `ServiceState.kept`).
+   (`ServerState.kept_despite_failure`) or *kept* (`State.KEPT`, `ServiceState.kept`).
 3. The tier, which is the group of servers that gets new connections. In order of preference: the primaries,
    the backups, the failed primaries that were kept, and the sorry server.
 4. The weight. An override's weight takes precedence. Otherwise it is the configured weight as changed by
@@ -120,7 +120,7 @@ def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> S
 def before_override(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight that a server has by its health."""
     rs = server.rs
-    if server.failed and not (server.held and tier is Tier.PRIMARY):
+    if server.failed and not (server.kept_despite_failure and tier is Tier.PRIMARY):
         # A failed member of a dynamic pool may be shutting down, so it keeps its connections.
         if server.finishing_since is not None:
             return State.DOWN, _idle_weight(service, inhibits=True)

@@ -99,10 +99,10 @@ def eligibility(status: VipStatus) -> Eligibility:
     if status.blocker:
         return Eligibility(Tristate.NO, EligibilityReason.FORWARDING, status.blocker)
     results = [
-        _services(status),
-        _awaited(status.awaited),
-        _modules(status.modules),
-        _uplinks(status.uplinks),
+        _by_services(status),
+        _by_first_checks(status.awaited),
+        _by_modules(status.modules),
+        _by_uplinks(status.uplinks),
     ]
     for answer in (Tristate.NO, Tristate.UNKNOWN):
         for result in results:
@@ -112,7 +112,7 @@ def eligibility(status: VipStatus) -> Eligibility:
     return results[0]
 
 
-def _services(status: VipStatus) -> Eligibility:
+def _by_services(status: VipStatus) -> Eligibility:
     """Apply the rule `VipStatus.at_least` to the services of the address."""
     services = status.services
     if not services:
@@ -156,7 +156,7 @@ def _at_least(services: Sequence[ServiceStatus], needed: int) -> Eligibility:
     return Eligibility(Tristate.NO, why, _names(down) or f"{len(services)} of {needed} exist")
 
 
-def _awaited(names: Sequence[str]) -> Eligibility:
+def _by_first_checks(names: Sequence[str]) -> Eligibility:
     """Return UNKNOWN while first checks are outstanding, whatever `at_least` says.
 
     Otherwise a starting node would attract the clients of services that are not ready.
@@ -166,7 +166,7 @@ def _awaited(names: Sequence[str]) -> Eligibility:
     return Eligibility(Tristate.YES, EligibilityReason.FIT)
 
 
-def _modules(modules: Mapping[str, Tristate]) -> Eligibility:
+def _by_modules(modules: Mapping[str, Tristate]) -> Eligibility:
     for answer in (Tristate.NO, Tristate.UNKNOWN):
         names = [name for name, is_loaded in modules.items() if is_loaded is answer]
         if names:
@@ -174,7 +174,7 @@ def _modules(modules: Mapping[str, Tristate]) -> Eligibility:
     return Eligibility(Tristate.YES, EligibilityReason.FIT)
 
 
-def _uplinks(uplinks: Mapping[str, Tristate]) -> Eligibility:
+def _by_uplinks(uplinks: Mapping[str, Tristate]) -> Eligibility:
     """Return NO only if every uplink is known to be down."""
     if uplinks and all(is_up is Tristate.NO for is_up in uplinks.values()):
         return Eligibility(Tristate.NO, EligibilityReason.UPLINKS, "all are down")

@@ -3,12 +3,12 @@
 A server is *alive* if none of its checks is down. Without guards (see `guards`), a server serves exactly
 while it is alive. With guards:
 
-- A server that is down may be *held*: it stays in the pool (depool_threshold).
+- A server that is down may be *kept*: it stays in the pool (depool_threshold).
 - A server that is alive may be *suppressed*: it stays out because it flaps (damping_half_life).
 - A server that comes back may start with a part of its weight (slow_start).
 
 No guard empties a pool. When a server leaves and too few remain, suppressed servers are taken back first.
-Only if that is not enough is the failed server held. `settle` and `tick` update the quorum; after the other
+Only if that is not enough is the failed server kept. `settle` and `tick` update the quorum; after the other
 functions, the caller does.
 """
 
@@ -64,17 +64,17 @@ def has_fallen_silent(server: ServerState) -> bool:
 
 
 def leave_pool(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
-    """Handle a server that stops serving: use suppressed servers instead, or else hold it in the pool."""
+    """Handle a server that stops serving: use suppressed servers instead, or else keep it in the pool."""
     # A failed check supersedes an ejection: from now on the checks decide when the server returns.
     server.set_ejection(None)
     events = unsuppress_spares(service, now)
-    if depool.must_hold(service, server):
-        server.change(held=True)
-        held = ServerKeptDespiteFailure(
+    if depool.must_keep(service, server):
+        server.change(kept_despite_failure=True)
+        event = ServerKeptDespiteFailure(
             at=now, reason=reason, vs=service.vs, rs=server.rs,
             serving=depool.serving_count(service), needed=depool.needed(service.vs),
         )  # fmt: skip
-        return [*events, held]
+        return [*events, event]
     return [
         *events,
         ServerDown(at=now, reason=reason, vs=service.vs, rs=server.rs),
@@ -87,14 +87,14 @@ def on_up(service: ServiceState, server: ServerState, now: float) -> list[Event]
     server.finishing_since = None
     if server.last_down_at is not None:
         server.last_down_at = now
-    if server.held:
-        server.change(held=False)
+    if server.kept_despite_failure:
+        server.change(kept_despite_failure=False)
         return [ServerReleased(at=now, reason=Reason.RECOVERED, vs=service.vs, rs=server.rs)]
     if damping.must_suppress(server, service.vs.damping_half_life, now):
         events = _suppress(service, server, now)
         if not _is_needed(service, server):
             return events
-    return [*_join(service, server, now, Reason.RECOVERED), *release_held(service, now)]
+    return [*_join(service, server, now, Reason.RECOVERED), *release_kept(service, now)]
 
 
 def unsuppress_spares(service: ServiceState, now: float) -> list[Event]:
@@ -126,7 +126,7 @@ def assign_overrides(service: ServiceState, overrides: Overrides, wall: float) -
 
 def settle(service: ServiceState, now: float, reason: Reason) -> list[Event]:
     """Update the guards, the quorum and the tier after the number of usable servers has changed."""
-    events = [*unsuppress_spares(service, now), *release_held(service, now), *_readmit_needed(service, now)]
+    events = [*unsuppress_spares(service, now), *release_kept(service, now), *_readmit_needed(service, now)]
     return events + update_quorum(service, now, reason)
 
 
@@ -146,7 +146,7 @@ def tick(service: ServiceState, now: float) -> tuple[bool, Sequence[Event]]:
     return changed or bool(events), events
 
 
-def is_moving(service: ServiceState) -> bool:
+def needs_ticks(service: ServiceState) -> bool:
     """Return whether `tick` has something to do."""
     vs = service.vs
     if not vs.slow_start and not vs.damping_half_life:
@@ -155,7 +155,7 @@ def is_moving(service: ServiceState) -> bool:
 
 
 def reapply_guards(service: ServiceState, now: float) -> list[Event]:
-    """Release the servers that the current configuration no longer holds, suppresses or slows down.
+    """Release the servers that the current configuration no longer keeps, suppresses or slows down.
 
     This runs after a reload and after saved state is restored. The caller updates the quorum. After a restart
     the caller drops the events, because the changes before the restart were not reported to anyone either.
@@ -167,14 +167,14 @@ def reapply_guards(service: ServiceState, now: float) -> list[Event]:
             events.append(_slow_start_event(service, server, now))
         if server.suppressed and not service.vs.damping_half_life:
             events += _unsuppress(service, server, now, Reason.RELOAD)
-    return [*events, *release_held(service, now), *_readmit_needed(service, now)]
+    return [*events, *release_kept(service, now), *_readmit_needed(service, now)]
 
 
-def release_held(service: ServiceState, now: float) -> list[Event]:
-    """Take held servers out as far as enough others serve, those held longest first."""
+def release_kept(service: ServiceState, now: float) -> list[Event]:
+    """Take kept servers out as far as enough others serve, those kept longest first."""
     events: list[Event] = []
     for server in depool.releasable(service):
-        server.change(held=False)
+        server.change(kept_despite_failure=False)
         if server.finishing_since is not None:
             server.finishing_since = now  # it received new connections until now
         events.append(ServerDown(at=now, reason=Reason.RELEASED, vs=service.vs, rs=server.rs))

@@ -132,11 +132,11 @@ class Override:
             "keep_others": self.keep_others,
         }
 
-    def wants(self) -> str:
+    def action_text(self) -> str:
         """Return the action as text for messages."""
         return f"weight {self.weight}" if self.action is Action.WEIGHT else self.action.value
 
-    def whom(self) -> str:
+    def target_text(self) -> str:
         """Return the target as text for messages."""
         return f"{self.server} of {self.service}" if self.service else self.server
 
@@ -198,7 +198,7 @@ class Overrides:
 
     def __init__(self) -> None:
         self.by_key: dict[Key, Override] = {}
-        self._covered: dict[Key, list[Override]] = {}  # the other overrides of each target, by precedence
+        self._outranked: dict[Key, list[Override]] = {}  # the other overrides of each target, by precedence
 
     def __iter__(self) -> Iterator[Override]:
         for key in self.by_key:
@@ -206,17 +206,17 @@ class Overrides:
 
     def all_of(self, key: Key) -> list[Override]:
         """Return the overrides of a target, with the prevailing one first."""
-        return [self.by_key[key], *self._covered.get(key, ())] if key in self.by_key else []
+        return [self.by_key[key], *self._outranked.get(key, ())] if key in self.by_key else []
 
     def set(self, key: Key, overrides: Iterable[Override]) -> None:
         """Give a target these overrides and no others."""
         ordered = by_precedence(overrides)
         if ordered:
             self.by_key[key] = ordered[0]
-            self._covered[key] = ordered[1:]
+            self._outranked[key] = ordered[1:]
         elif key in self.by_key:
             del self.by_key[key]
-            self._covered.pop(key, None)
+            self._outranked.pop(key, None)
 
     def put(self, override: Override) -> None:
         self.set(override.key, with_override(self.all_of(override.key), override))
@@ -228,7 +228,7 @@ class Overrides:
         """Return a copy in which the new overrides are set."""
         copy = Overrides()
         copy.by_key = dict(self.by_key)
-        copy._covered = dict(self._covered)
+        copy._outranked = dict(self._outranked)
         for override in new:
             copy.put(override)
         return copy

@@ -81,28 +81,30 @@ def reload(
     context = StartContext(
         config, now, present, known, fresh=False, assign=assign, twins=twins, is_pool_change=is_pool_change
     )
-    kept = paired(services, lambda service: identity(service.vs), map(identity, config.virtual_servers))
+    matched_services = paired(
+        services, lambda service: identity(service.vs), map(identity, config.virtual_servers)
+    )
     # The new configuration of each virtual server that is kept, by the `id` of its state.
-    successors = dict(zip(map(id, kept), config.virtual_servers, strict=True))
+    new_configs = dict(zip(map(id, matched_services), config.virtual_servers, strict=True))
     events: list[Event] = []
-    gains: dict[int, _Gains] = {}
+    deferred: dict[int, _DeferredReports] = {}
     for service in services:
-        vs = successors.get(id(service))
+        vs = new_configs.get(id(service))
         if vs is None:
             events += remove(service, now)
         else:
-            lost, service_gains = _lose_and_keep(service, vs, context)
-            gains[id(service)] = service_gains
-            events += lost
+            first_events, reports = _first_pass(service, vs, context)
+            deferred[id(service)] = reports
+            events += first_events
     new_services: list[ServiceState] = []
-    for vs, kept_service in zip(config.virtual_servers, kept, strict=True):
-        if kept_service is None:
+    for vs, matched_service in zip(config.virtual_servers, matched_services, strict=True):
+        if matched_service is None:
             new_services.append(new_service(vs, context))
             events += begin(new_services[-1], config.global_defs, now, Reason.RELOAD)
         else:
-            new_services.append(kept_service)
-            kept_service.suspended = is_suspended(kept_service, present)
-            events += _gain(kept_service, gains[id(kept_service)], config, now)
+            new_services.append(matched_service)
+            matched_service.suspended = is_suspended(matched_service, present)
+            events += _second_pass(matched_service, deferred[id(matched_service)], config, now)
     return new_services, events
 
 
@@ -123,7 +125,7 @@ def paired(old: Iterable[T], key: Callable[[T], Hashable], keys: Iterable[Hashab
     return [by_key[wanted].pop(0) if by_key.get(wanted) else None for wanted in keys]
 
 
-class _Gains(NamedTuple):
+class _DeferredReports(NamedTuple):
     """What the first pass leaves for the second pass to report.
 
     - `kept`: the servers that are kept, each with its weight before the reload.
@@ -138,9 +140,9 @@ class _Gains(NamedTuple):
     members: list[GroupMember]
 
 
-def _lose_and_keep(
+def _first_pass(
     service: ServiceState, vs: VirtualServer, context: StartContext
-) -> tuple[list[Event], _Gains]:
+) -> tuple[list[Event], _DeferredReports]:
     """Run the first pass for a virtual server that is kept."""
     now = context.now
     if not service.was_in_use:
@@ -148,26 +150,28 @@ def _lose_and_keep(
     members = members_of(vs, context.config)
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
-    gains = _Gains(kept=[], added=[], down=[], members=added_members)
-    kept_servers = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
-    events += _drop(service, kept_servers, now)
+    deferred = _DeferredReports(kept=[], added=[], down=[], members=added_members)
+    matched_servers = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
+    events += _remove_servers(service, matched_servers, now)
     service.vs = vs
     service.members = members
-    events += _keep_and_add(service, kept_servers, gains, context)
+    events += _rebuild_servers(service, matched_servers, deferred, context)
     context.assign(service)
     if sorry_out is not None:
         # The old sorry server is reported as out here. If a new one serves, `update_quorum` then sees a
         # change of tier and reports it as in.
         service.reported_tier = Tier.PRIMARY
         events.append(SorryServerOut(at=now, reason=Reason.RELOAD, vs=vs, sorry=sorry_out))
-    return events, gains
+    return events, deferred
 
 
 def _has_passed_all_checks(server: ServerState) -> bool:
     return all(checker.state is CheckState.UP for checker in server.checkers)
 
 
-def _gain(service: ServiceState, gains: _Gains, config: Config, now: float) -> list[Event]:
+def _second_pass(
+    service: ServiceState, deferred: _DeferredReports, config: Config, now: float
+) -> list[Event]:
     """Run the second pass for a virtual server that is kept."""
     vs = service.vs
     reason = Reason.RELOAD
@@ -181,13 +185,13 @@ def _gain(service: ServiceState, gains: _Gains, config: Config, now: float) -> l
             after=server.weight,
             active=server.serving,
         )
-        for server, before in gains.kept
+        for server, before in deferred.kept
         if server.weight != before
     ]
     if config.global_defs.rs_init_notifies:
-        events += initial_notices(service, gains.added, now, reason)
-    events += [GroupMemberAdded(at=now, reason=reason, vs=vs, member=member) for member in gains.members]
-    for server in gains.down:
+        events += initial_notices(service, deferred.added, now, reason)
+    events += [GroupMemberAdded(at=now, reason=reason, vs=vs, member=member) for member in deferred.members]
+    for server in deferred.down:
         events += leave_pool(service, server, now, reason)
     events += reapply_guards(service, now)
     return events + update_quorum(service, now, reason, initial=True)
@@ -221,37 +225,46 @@ def _replaced_sorry(service: ServiceState, vs: VirtualServer) -> SorryServer | N
     return None if after is not None and after.endpoint == before.endpoint else before
 
 
-def _drop(service: ServiceState, kept_servers: Iterable[ServerState | None], now: float) -> list[Event]:
+def _remove_servers(
+    service: ServiceState, matched_servers: Iterable[ServerState | None], now: float
+) -> list[Event]:
     """Remove the servers that are not in the new configuration."""
-    kept = {id(server) for server in kept_servers}
+    matched_ids = {id(server) for server in matched_servers}
     events: list[Event] = []
     for server in service.servers:
-        if id(server) not in kept:
+        if id(server) not in matched_ids:
             events.append(ServerRemoved(at=now, reason=Reason.RELOAD, vs=service.vs, rs=server.rs))
             events += withdraw(service, server, now)
             server.service = None
     return events
 
 
-def _keep_and_add(
-    service: ServiceState, kept_servers: Iterable[ServerState | None], gains: _Gains, context: StartContext
+def _rebuild_servers(
+    service: ServiceState,
+    matched_servers: Iterable[ServerState | None],
+    deferred: _DeferredReports,
+    context: StartContext,
 ) -> list[Event]:
-    """Give the service its new list of servers. `kept_servers` has None for each server that is new."""
+    """Give the service its new list of servers. `matched_servers` has None for each server that is new."""
     events: list[Event] = []
     servers: list[ServerState] = []
-    for rs, server in zip(service.vs.real_servers, kept_servers, strict=True):
+    for rs, server in zip(service.vs.real_servers, matched_servers, strict=True):
         if server is None:
             server = new_server(service, rs, context)
-            gains.added.append(server)
+            deferred.added.append(server)
         else:
-            events += _keep(service, server, rs, gains, context)
+            events += _update_server(service, server, rs, deferred, context)
         servers.append(server)
     service.put(servers)
     return events
 
 
-def _keep(
-    service: ServiceState, server: ServerState, rs: RealServer, gains: _Gains, context: StartContext
+def _update_server(
+    service: ServiceState,
+    server: ServerState,
+    rs: RealServer,
+    deferred: _DeferredReports,
+    context: StartContext,
 ) -> list[Event]:
     """Adopt the new configuration of a server. It is up at once if its failing checks were removed, and
     down at once if a new check is known to fail."""
@@ -261,54 +274,56 @@ def _keep(
     was_serving = server.serving
     weight = server.weight
     has_returned = server.rs.departure is Departure.DRAINING and rs.departure is Departure.NONE
-    _adopt(server, rs, context)
+    _update_checks(server, rs, context)
     if server.alive or not rs.source:
         server.finishing_since = None
     elif has_returned:
         begin_finishing(service, server, context.now)
-    gains.kept.append((server, weight))
+    deferred.kept.append((server, weight))
     if server.alive == was_alive:
         return []
     now = context.now
     reason = Reason.RELOAD
     vs = service.vs
     server.since = now
-    server.change(held=False)
+    server.change(kept_despite_failure=False)
     if server.serving == was_serving:
         return []
     if server.serving:
         return [ServerUp(at=now, reason=reason, vs=vs, rs=rs, weight=server.weight)]
     # Whether depool_threshold keeps the server depends on the other servers, which are not all counted yet.
-    # So `_gain` decides.
+    # So `_second_pass` decides.
     if service.vs.depool_threshold:
-        gains.down.append(server)
+        deferred.down.append(server)
         return []
     return [ServerDown(at=now, reason=reason, vs=vs, rs=rs)]
 
 
-def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
+def _update_checks(server: ServerState, rs: RealServer, context: StartContext) -> None:
     """Give a server its new checks. Checks that it had before keep their state.
 
     A new alpha check starts down only if the server is down, so it takes no server out. If a failing check is
     gone, every new check starts down, because it may be the edited form of the failing one.
     """
     was_alive = server.alive
-    kept_checkers: Sequence[CheckerState | None] = server.checkers
+    matched_checkers: Sequence[CheckerState | None] = server.checkers
     if rs.checks != server.rs.checks:
-        kept_checkers = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
-    is_failing_gone = any(not old.up and old not in kept_checkers for old in server.checkers)
+        matched_checkers = paired(
+            server.checkers, _check_identity, (check.reload_identity() for check in rs.checks)
+        )
+    lost_failing_check = any(not old.up and old not in matched_checkers for old in server.checkers)
     # Detach all old checks, so that late verdicts are ignored. `server.put` attaches the kept ones again.
     for checker in server.checkers:
         checker.server = None
     checkers: list[CheckerState] = []
-    for check, known in zip(rs.checks, kept_checkers, strict=True):
-        if known is None:
+    for check, matched in zip(rs.checks, matched_checkers, strict=True):
+        if matched is None:
             checkers.append(new_checker(rs, check, context, up=was_alive or not check.alpha))
-            if is_failing_gone:
+            if lost_failing_check:
                 checkers[-1].replace_failing()
         else:
-            known.adopt(check)
-            checkers.append(known)
+            matched.adopt(check)
+            checkers.append(matched)
     server.rs = rs
     server.put(checkers)
 
@@ -317,5 +332,5 @@ def _endpoint(server: ServerState) -> Hashable:
     return server.rs.endpoint
 
 
-def _identity(checker: CheckerState) -> Hashable:
+def _check_identity(checker: CheckerState) -> Hashable:
     return checker.config.reload_identity()

@@ -20,7 +20,7 @@ from keepalive_py.health.events import (
     ServerDown,
     WeightChanged,
 )
-from keepalive_py.health.membership import on_down, on_up, release_held, settle
+from keepalive_py.health.membership import on_down, on_up, release_kept, settle
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
@@ -55,16 +55,16 @@ def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, 
         if not (verdict.ends_alpha and checker.state is CheckState.NEW_DOWN):
             return checker.config.delay_loop, NO_EVENTS
         verdict = Passed(verdict.detail)
-    consequences = _Consequences(service, server, checker, now)
+    handler = _VerdictHandler(service, server, checker, now)
     transition = checker.take(verdict)
     if isinstance(verdict, Passed):
-        consequences.on_success(transition, verdict)
+        handler.on_success(transition, verdict)
     else:
-        consequences.on_failure(transition, verdict)
-    return transition.delay, consequences.events
+        handler.on_failure(transition, verdict)
+    return transition.delay, handler.events
 
 
-class _Consequences:
+class _VerdictHandler:
     """The events that one verdict causes, in order."""
 
     __slots__ = ("checker", "events", "now", "server", "service", "was_alive")
@@ -79,24 +79,24 @@ class _Consequences:
 
     def on_success(self, transition: Transition, verdict: Passed) -> None:
         change = transition.change
-        event_fields = self._about_check(Reason.RECOVERED)
+        event_fields = self._check_fields(Reason.RECOVERED)
         if verdict.part and not transition.was_up:
             self.events.append(PartPassed(verdict=verdict, **event_fields))
         if verdict.partial or not self.checker.up:  # more successes needed (`rise`)
             return
         if verdict.weight != self.checker.requested_weight:
-            self._reweigh(verdict.weight)
+            self._apply_weight(verdict.weight)
         if change in (Change.CONFIRMED, Change.RECOVERED):
             recovered = change is Change.RECOVERED
             self.events.append(CheckPassed(verdict=verdict, recovered=recovered, **event_fields))
             if recovered:
-                self._recovered()
+                self._on_check_up()
             if recovered or behaviour_of(self.checker.config).reports_first_success:
-                self._mail(verdict, Reason.RECOVERED)
+                self._add_mail_event(verdict, Reason.RECOVERED)
 
     def on_failure(self, transition: Transition, verdict: Failed) -> None:
         change = transition.change
-        event_fields = self._about_check(verdict.reason)
+        event_fields = self._check_fields(verdict.reason)
         went_down = change is Change.WENT_DOWN
         if went_down:
             self.server.last_down_at = self.now
@@ -108,12 +108,12 @@ class _Consequences:
         if went_down or change is Change.NEVER_UP:
             self.events.append(CheckFailed(verdict=verdict, first_run=not transition.had_run, **event_fields))
         if change is Change.NEVER_UP:
-            self.events.append(ServerDown(quiet=True, **self._about(verdict.reason)))
+            self.events.append(ServerDown(quiet=True, **self._server_fields(verdict.reason)))
         elif went_down:
-            self._went_down(verdict.reason)
-            self._mail(verdict, verdict.reason)
+            self._on_check_down(verdict.reason)
+            self._add_mail_event(verdict, verdict.reason)
 
-    def _recovered(self) -> None:
+    def _on_check_up(self) -> None:
         server = self.server
         server.change(failed=server.failed - 1)
         if not server.alive:
@@ -122,23 +122,23 @@ class _Consequences:
         self.events += on_up(self.service, server, self.now)
         self.events += update_quorum(self.service, self.now, Reason.RECOVERED)
 
-    def _went_down(self, reason: Reason) -> None:
+    def _on_check_down(self, reason: Reason) -> None:
         server = self.server
         server.change(failed=server.failed + 1)
         if self.was_alive:
             server.since = self.now
             self.events += on_down(self.service, server, self.now, reason)
         # A check that is down requests no weight. The change causes no event, because the server is out of
-        # the pool, or is only held there by depool_threshold.
+        # the pool, or is only kept there by depool_threshold.
         if self.checker.requested_weight is not None:
             self.checker.requested_weight = None
             server.change(weight=server.effective_weight())
-        if server.held:
-            self.events += release_held(self.service, self.now)
-        if self.was_alive or server.held:
+        if server.kept_despite_failure:
+            self.events += release_kept(self.service, self.now)
+        if self.was_alive or server.kept_despite_failure:
             self.events += update_quorum(self.service, self.now, reason)
 
-    def _reweigh(self, requested: int | None) -> None:
+    def _apply_weight(self, requested: int | None) -> None:
         """Apply the weight that a dynamic check requests."""
         server = self.server
         before = self.server.weight
@@ -146,27 +146,27 @@ class _Consequences:
         server.change(weight=server.effective_weight())
         if server.weight == before:
             return
-        event_fields = self._about(Reason.WEIGHT)
+        event_fields = self._server_fields(Reason.WEIGHT)
         self.events.append(
             WeightChanged(before=before, after=server.weight, active=server.serving, **event_fields)
         )
         # A change to or from weight 0 changes the number of usable servers, on which the guards depend.
         self.events += settle(self.service, self.now, Reason.WEIGHT)
 
-    def _mail(self, verdict: Passed | Failed, reason: Reason) -> None:
+    def _add_mail_event(self, verdict: Passed | Failed, reason: Reason) -> None:
         alive = self.server.alive
         self.events.append(
             CheckReported(
                 verdict=verdict,
                 server_up=alive,
                 server_changed=alive != self.was_alive,
-                **self._about_check(reason),
+                **self._check_fields(reason),
             )
         )
 
-    def _about(self, reason: Reason) -> dict[str, Any]:
+    def _server_fields(self, reason: Reason) -> dict[str, Any]:
         """Return the fields that all events about the server have."""
         return {"at": self.now, "reason": reason, "vs": self.service.vs, "rs": self.server.rs}
 
-    def _about_check(self, reason: Reason) -> dict[str, Any]:
-        return {**self._about(reason), "check": self.checker.config}
+    def _check_fields(self, reason: Reason) -> dict[str, Any]:
+        return {**self._server_fields(reason), "check": self.checker.config}

@@ -1,6 +1,6 @@
 """Save the state of virtual servers as plain values, and restore it in the next process. Pure.
 
-`remembered` returns the values of one virtual server, `SavedState` restores them. Virtual servers, real
+`encode_service` returns the values of one virtual server, `SavedState` restores them. Virtual servers, real
 servers and checks are matched as at a reload (see `reload`); those without saved values start as usual.
 
 Times are saved as seconds since the epoch, because the monotonic clock is not comparable between boots. `now`
@@ -27,7 +27,7 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
 
-__all__ = ["Due", "SavedState", "remembered"]
+__all__ = ["Due", "SavedState", "encode_service"]
 
 Json = dict[str, Any]
 Due = Callable[[CheckerState], float | None]  # when a check runs next, on the clock of `now`
@@ -37,21 +37,21 @@ SCALARS: Final = frozenset({str, int, float, bool, bytes, type(None)})
 MAX_DETAIL_LENGTH: Final = 200  # characters
 
 
-def remembered(service: ServiceState, now: float, wall: float, due: Due) -> Json:
+def encode_service(service: ServiceState, now: float, wall: float, due: Due) -> Json:
     """Return the state of a virtual server as JSON values."""
     offset = wall - now
     return {
         "name": service_key(service.vs),
         "quorum_up": service.quorum_up,
         "since": round(service.since + offset, 3),
-        "servers": [_server(server, offset, due) for server in service.servers],
+        "servers": [_encode_server(server, offset, due) for server in service.servers],
     }
 
 
-def _server(server: ServerState, offset: float, due: Due) -> Json:
+def _encode_server(server: ServerState, offset: float, due: Due) -> Json:
     """Return the state of a real server as JSON values. `offset` converts monotonic time to Unix time."""
     saved: Json = {"name": str(server.rs.endpoint), "since": round(server.since + offset, 3)}
-    if server.held:
+    if server.kept_despite_failure:
         saved["held"] = True
     if server.suppressed:
         saved["suppressed"] = True
@@ -64,10 +64,10 @@ def _server(server: ServerState, offset: float, due: Due) -> Json:
     if server.penalty:
         saved["penalty"] = round(server.penalty, 3)
         saved["penalty_at"] = round(server.penalty_at + offset, 3)
-    return {**saved, "checks": [_check(checker, offset, due) for checker in server.checkers]}
+    return {**saved, "checks": [_encode_check(checker, offset, due) for checker in server.checkers]}
 
 
-def _check(checker: CheckerState, offset: float, due: Due) -> Json:
+def _encode_check(checker: CheckerState, offset: float, due: Due) -> Json:
     saved: Json = {"name": _name_of(checker), "position": checker.state.name}
     next_run = due(checker)
     if next_run is not None:
@@ -79,11 +79,11 @@ def _check(checker: CheckerState, offset: float, due: Due) -> Json:
     if checker.requested_weight is not None:
         saved["asked"] = checker.requested_weight
     if checker.last is not None:
-        saved["last"] = _verdict(checker.last)
+        saved["last"] = _encode_verdict(checker.last)
     return saved
 
 
-def _verdict(verdict: Verdict) -> Json:
+def _encode_verdict(verdict: Verdict) -> Json:
     saved: Json = {"detail": verdict.detail[:MAX_DETAIL_LENGTH]}
     if isinstance(verdict, Passed):
         return {**saved, "result": "passed", "weight": verdict.weight}
@@ -159,7 +159,7 @@ class _SavedCheck:
 class _SavedServer:
     name: str
     since: float
-    held: bool
+    kept_despite_failure: bool
     suppressed: bool
     ramp_since: float | None
     penalty: float
@@ -198,7 +198,7 @@ class SavedState:
     def __init__(
         self, services: Iterable[Json], now: float, wall: float, *, has_booted: bool = False
     ) -> None:
-        """Raise ValueError if `services` are not values of `remembered`."""
+        """Raise ValueError if `services` are not values of `encode_service`."""
         try:
             parsed = [_read_service(service, wall - now) for service in services]
         except (TypeError, KeyError, AttributeError, OverflowError) as error:
@@ -209,12 +209,14 @@ class SavedState:
         self.down = 0
         self.due: dict[CheckerState, float] = {}
         # The services whose servers were all restored, each with its saved `quorum_up`.
-        self._quorums: list[tuple[ServiceState, bool]] = []
+        self._fully_restored: list[tuple[ServiceState, bool]] = []
 
     def without_repetitions(self, events: Iterable[Event]) -> list[Event]:
         """Leave out the events of a start that the former process has reported already."""
-        known = {id(service.vs) for service, was_up in self._quorums if service.quorum_up == was_up}
-        return [event for event in events if id(event.vs) not in known]
+        already_reported = {
+            id(service.vs) for service, was_up in self._fully_restored if service.quorum_up == was_up
+        }
+        return [event for event in events if id(event.vs) not in already_reported]
 
     def restore(self, service: ServiceState, now: float) -> None:
         """Restore the state of a new virtual server."""
@@ -228,7 +230,7 @@ class SavedState:
             if saved_server is not None and (not self.has_booted or saved_server.was_out):
                 self._restore_server(server, saved_server, now)
         if self.servers - count_before == len(service.servers):
-            self._quorums.append((service, saved.quorum_up))
+            self._fully_restored.append((service, saved.quorum_up))
         service.put(service.servers)  # counts the servers again
         reapply_guards(service, now)
         service.since = min(now, saved.since)
@@ -241,16 +243,16 @@ class SavedState:
         checks = _by_name(saved.checks)
         pairs = [(checker, _pop(checks, _name_of(checker))) for checker in server.checkers]
         # What is left in `checks` was saved, but is no longer configured.
-        is_failing_gone = any(check.is_down for removed in checks.values() for check in removed)
+        lost_failing_check = any(check.is_down for removed in checks.values() for check in removed)
         for checker, saved_check in pairs:
             if saved_check is not None:
                 self._restore_check(checker, saved_check)
             # The new check may be the edited form of the failing one, so it starts down, as in a reload.
-            elif is_failing_gone:
+            elif lost_failing_check:
                 checker.replace_failing()
         server.put(server.checkers)
         server.since = min(now, saved.since)
-        server.held = saved.held and not server.alive
+        server.kept_despite_failure = saved.kept_despite_failure and not server.alive
         server.suppressed = saved.suppressed
         server.ramp_since = None if saved.ramp_since is None else min(now, saved.ramp_since)
         server.penalty = saved.penalty

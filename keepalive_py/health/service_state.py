@@ -63,7 +63,7 @@ class ServerState:
 
     Set by the guards:
 
-    - `held`: the server is in the pool although it is down (depool_threshold).
+    - `kept_despite_failure`: the server is in the pool although it is down (depool_threshold).
     - `suppressed`: the server is out of the pool although it is alive (flap damping).
     - `penalty`: the damping penalty as of `penalty_at`.
     - `share`: the percentage of its weight that it gets; below 100 during a slow start, which began at
@@ -82,8 +82,8 @@ class ServerState:
     - `last_down_at`: when it last went down or recovered; None if it has not failed since it was first up.
     - `starts_full_until`: the server skips its slow start if it comes up before this time.
 
-    While the server belongs to a service, only the methods may assign `failed`, `weight`, `held`,
-    `suppressed`, `override` and `ejection`: they update the counts in `ServiceState`.
+    While the server belongs to a service, only the methods may assign `failed`, `weight`,
+    `kept_despite_failure`, `suppressed`, `override` and `ejection`: they update the counts in `ServiceState`.
     """
 
     __slots__ = (
@@ -91,7 +91,7 @@ class ServerState:
         "ejection",
         "failed",
         "finishing_since",
-        "held",
+        "kept_despite_failure",
         "is_grace_over",
         "last_down_at",
         "override",
@@ -114,7 +114,7 @@ class ServerState:
         self.failed = 0
         self.weight = rs.weight
         self.since = now
-        self.held = False
+        self.kept_despite_failure = False
         self.suppressed = False
         self.share = FULL
         self.ramp_since: float | None = None
@@ -139,7 +139,7 @@ class ServerState:
     @property
     def serving(self) -> bool:
         """Return whether it is up for notifications and the quorum."""
-        return self.held if self.failed else not self.suppressed
+        return self.kept_despite_failure if self.failed else not self.suppressed
 
     @property
     def permitted_weight(self) -> int:
@@ -190,7 +190,7 @@ class ServerState:
         *,
         failed: int | None = None,
         weight: int | None = None,
-        held: bool | None = None,
+        kept_despite_failure: bool | None = None,
         suppressed: bool | None = None,
     ) -> None:
         """Assign these attributes and update the sums of the virtual server."""
@@ -199,8 +199,8 @@ class ServerState:
             self.failed = failed
         if weight is not None:
             self.weight = weight
-        if held is not None:
-            self.held = held
+        if kept_despite_failure is not None:
+            self.kept_despite_failure = kept_despite_failure
         if suppressed is not None:
             self.suppressed = suppressed
         self.count(1)
@@ -246,7 +246,7 @@ class ServiceState:
     would take 1 ms at each event.
 
     - `alive_weight`: the total weight of the serving primaries.
-    - `primaries`, `kept`, `backups`: the usable servers that are healthy primaries, held primaries and
+    - `primaries`, `kept`, `backups`: the usable servers that are healthy primaries, kept primaries and
       backups.
     - `size`: the primaries that have a weight in the file.
     - `ejected`: the serving servers that are ejected.

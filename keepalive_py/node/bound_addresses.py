@@ -56,89 +56,91 @@ class BoundAddresses(Component):
     ) -> None:
         self._services = services
         self._node = node
-        self._placed: set[Address] = set()
+        self._bound_addresses: set[Address] = set()
         self._dataplane = dataplane
         # The saved record of the addresses that we have added, and whether it has been read.
         self._ownership = Ownership(directory, FILE)
-        self._has_record = False
+        self._is_ownership_loaded = False
         # The services with `vip_bind_dev`. `_placement` and `_task` exist once there is something to place or
         # to remove.
-        self._bound: list[ServiceState] = []
+        self._services_to_bind: list[ServiceState] = []
         self._placement: AddressPlacement[str] | None = None
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._condition = Condition()
         # The places that VRRP has, and the problems about those that `vip_bind_dev` names too.
-        self._of_vrrp: set[tuple[Address, str]] = set()
+        self._vrrp_bindings: set[tuple[Address, str]] = set()
         self._conflicts = Condition()
 
     async def configure(self, config: Config) -> None:
-        self._bound = [service for service in self._services() if service.vs.vip_device]
+        self._services_to_bind = [service for service in self._services() if service.vs.vip_device]
         if self._dataplane not in KERNEL_DATAPLANES:
             what = "`vip_bind_dev` has no effect"
             evidence = f"the dataplane is {self._dataplane}"
             remedy = "add the address with quorum_up, and delete it with quorum_down"
             self._condition.set(
-                [Problem("not_implemented", what, "", evidence, remedy)] if self._bound else []
+                [Problem("not_implemented", what, "", evidence, remedy)] if self._services_to_bind else []
             )
             return
         self._leave_to_vrrp(config)
         if self._placement is None:
             await self._load_ownership()
-            if not self._bound and not self._ownership.places:
+            if not self._services_to_bind and not self._ownership.places:
                 return
             self._placement = AddressPlacement(Rtnetlink(), self._ownership, {}, mark=MARK)
-            self._task = start_loop(self._follow, self.name)
-        await self._place(self._wanted())
+            self._task = start_loop(self._reconcile_loop, self.name)
+        await self._reconcile(self._desired_bindings())
 
     async def _load_ownership(self) -> None:
         """Read the saved record once. If the disk stalls, go on: MARK still identifies our addresses."""
-        if not self._has_record:
+        if not self._is_ownership_loaded:
             with contextlib.suppress(disk.DiskStalled):
                 await asyncio.to_thread(self._ownership.load)
-                self._has_record = True
+                self._is_ownership_loaded = True
 
     def _leave_to_vrrp(self, config: Config) -> None:
         """Note the places that VRRP has, which `vip_bind_dev` then leaves alone.
 
         Two owners would keep adding and removing the same address.
         """
-        self._of_vrrp = set()
+        self._vrrp_bindings = set()
         for instance in config.vrrp_instances.values():
             for line in (*instance.virtual_addresses, *instance.excluded_addresses):
-                self._of_vrrp.add((line.address, line.interface or instance.interface))
+                self._vrrp_bindings.add((line.address, line.interface or instance.interface))
         what = "`vip_bind_dev` is ignored, because a vrrp_instance has the address on that interface"
         remedy = "remove one of the two; with `track_service`, VRRP follows the quorum"
         problems = []
-        for service in self._bound:
-            for address, device in _places(service):
-                if (address, device) in self._of_vrrp:
+        for service in self._services_to_bind:
+            for address, device in _bindings(service):
+                if (address, device) in self._vrrp_bindings:
                     problems.append(Problem("vip_not_bound", what, str(address), remedy=remedy))
         self._conflicts.set(problems)
 
-    def _own_places(self, services: Iterable[ServiceState]) -> Iterator[tuple[Address, str]]:
+    def _bindings_without_vrrp(self, services: Iterable[ServiceState]) -> Iterator[tuple[Address, str]]:
         """Yield the places of these services, without those that VRRP has."""
         for service in services:
-            for place in _places(service):
-                if place not in self._of_vrrp:
-                    yield place
+            for binding in _bindings(service):
+                if binding not in self._vrrp_bindings:
+                    yield binding
 
     def on_events(self, events: Sequence[Event]) -> None:
-        if self._bound and any(
+        if self._services_to_bind and any(
             isinstance(event, QuorumGained | QuorumLost | Failover | Failback) for event in events
         ):
             self._changed.set()
 
     @property
     def is_active(self) -> bool:
-        return bool(self._bound) and self._placement is not None
+        return bool(self._services_to_bind) and self._placement is not None
 
     def addresses(self) -> Iterator[HeldAddress]:
         if not self.is_active:
             return
         now = time.time()
-        for address in dict.fromkeys(address for address, _ in self._own_places(self._bound)):
-            if address in self._placed:
+        for address in dict.fromkeys(
+            address for address, _ in self._bindings_without_vrrp(self._services_to_bind)
+        ):
+            if address in self._bound_addresses:
                 yield HeldAddress(address, AddressState.SERVING)
             else:
                 is_drained = any(self._node.drains.of(name, now) for name in (None, address))
@@ -153,11 +155,11 @@ class BoundAddresses(Component):
             await cancel_and_wait([self._task])
         if self._placement is not None:
             if not keep_table:
-                await self._place({})
+                await self._reconcile({})
             self._placement.kernel.close()
         self._placement = self._task = None
 
-    async def _follow(self) -> None:
+    async def _reconcile_loop(self) -> None:
         """Place the addresses after each change of a quorum, and of the addresses or links of the host."""
         listener = Listener()
         self._changed.set()  # for changes before the listener existed
@@ -173,28 +175,28 @@ class BoundAddresses(Component):
                 await self._changed.wait()
                 self._changed.clear()
                 with log.attempt(self.name):
-                    await self._place(self._wanted())
+                    await self._reconcile(self._desired_bindings())
                 await asyncio.sleep(MIN_INTERVAL)
         finally:
             loop.remove_reader(listener)
             listener.close()
 
-    def _wanted(self) -> dict[Address, str]:
+    def _desired_bindings(self) -> dict[Address, str]:
         """Return the interface for each address that has a quorum, is not drained, and can be forwarded."""
-        places = self._own_places(service for service in self._bound if service.is_up)
-        return {address: device for address, device in places if not self._node.reason_to_yield((address,))}
+        bindings = self._bindings_without_vrrp(service for service in self._services_to_bind if service.is_up)
+        return {address: device for address, device in bindings if not self._node.reason_to_yield((address,))}
 
-    async def _place(self, wanted: Mapping[Address, str]) -> None:
+    async def _reconcile(self, wanted: Mapping[Address, str]) -> None:
         """Put each wanted address on its interface, and remove the other configured ones."""
         placement = self._placement
         assert placement is not None
-        configured = frozenset(self._own_places(self._bound))
-        moves: dict[Address, str] = {}  # a line for the log for each moved address
+        configured = frozenset(self._bindings_without_vrrp(self._services_to_bind))
+        log_lines: dict[Address, str] = {}  # a line for the log for each moved address
 
         # Runs in the thread of `placement.kernel`. AddressPlacement maps positions to interfaces; here each
         # interface name is its own position. All configured places are adoptable, so they are removed even if
         # another program has added them.
-        def place() -> tuple[list[str], set[Address]]:
+        def apply_in_thread() -> tuple[list[str], set[Address]]:
             placement.adoptable = configured
             names = {name for _, name in configured} | self._ownership.interfaces()
             placement.interfaces = {name: name for name in names}
@@ -205,16 +207,16 @@ class BoundAddresses(Component):
                 if after.get(address) != before.get(address):
                     name = after.get(address)
                     change = f"added to {name}" if name else f"removed from {before.get(address)}"
-                    moves[address] = f"VIP {address} {change}"
+                    log_lines[address] = f"VIP {address} {change}"
             return outcome.refused, set(after)
 
         try:
-            refusals, self._placed = await placement.kernel.run(place)
+            refusals, self._bound_addresses = await placement.kernel.run(apply_in_thread)
         except (KeepaliveError, OSError) as error:
             refusals = [str(error)]
-        for address, text in moves.items():
+        for address, text in log_lines.items():
             log.info(text, address=str(address))
-        if moves:
+        if log_lines:
             self._node.on_change()
         what = "cannot change the addresses of `vip_bind_dev`"
         remedy = "correct the name, or create the interface"
@@ -226,6 +228,6 @@ class BoundAddresses(Component):
         self._condition.retry(self.wake)
 
 
-def _places(service: ServiceState) -> Iterator[tuple[Address, str]]:
+def _bindings(service: ServiceState) -> Iterator[tuple[Address, str]]:
     device = service.vs.vip_device or ""
     return ((address, device) for address in service.virtual_addresses())

@@ -60,14 +60,14 @@ class Node(Component):
 
     def addresses(self) -> list[HeldAddress]:
         """Return the virtual addresses, once for each holder."""
-        return [held for holder in self.holders for held in holder.addresses()]
+        return [vip for holder in self.holders for vip in holder.addresses()]
 
     def states(self) -> dict[Address, AddressState]:
         """Return the state of each address. If holders differ, the state with most traffic counts."""
         order = list(AddressState)
         states: dict[Address, AddressState] = {}
-        for held in self.addresses():
-            states[held.address] = min(held.state, states.get(held.address, held.state), key=order.index)
+        for vip in self.addresses():
+            states[vip.address] = min(vip.state, states.get(vip.address, vip.state), key=order.index)
         return states
 
     @property

@@ -69,12 +69,13 @@ class Drains:
     """The drains of this node, by *name*: an address as text, or ALL.
 
     `current` has the prevailing drain of each name. `on_change` is called when a drain begins or ends. All
-    changes go through `_use`, which starts the task `_maintain` that saves them and removes expired drains.
+    changes go through `_replace_all`, which starts the task `_save_and_expire` that saves them and removes
+    expired drains.
     """
 
     def __init__(self, state: StateDirectory, on_change: Callable[[], None] = lambda: None) -> None:
         self.current: dict[str, Drain] = {}
-        self._all: ByName = {}
+        self._by_name: ByName = {}
         # `directory` is where the file is written: `_state`, or the announcer's if the daemon has none.
         self.directory = state
         # The last change could not be saved.
@@ -83,8 +84,10 @@ class Drains:
         self._on_change = on_change
         self._is_dirty = False
         # The paths of the directories that `load` has read.
-        self._read: set[str] = set()
-        self._superseded: list[tuple[StateDirectory, Format]] = []  # files to remove after the next saving
+        self._loaded_directories: set[str] = set()
+        self._obsolete_files: list[
+            tuple[StateDirectory, Format]
+        ] = []  # files to remove after the next saving
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._late_restores: list[asyncio.Task[None]] = []
@@ -99,7 +102,7 @@ class Drains:
 
     def all_of(self, name: str, at: float) -> list[Drain]:
         """Return the drains of an address or of ALL, with the prevailing one first."""
-        return [drain for drain in self._all.get(name, ()) if drain.is_active(at)]
+        return [drain for drain in self._by_name.get(name, ()) if drain.is_active(at)]
 
     def change(self, name: str, drain: Drain | None) -> None:
         """Give an address or ALL this drain alone, or none."""
@@ -107,7 +110,7 @@ class Drains:
 
     def set(self, name: str, drains: Sequence[Drain]) -> None:
         """Give an address or ALL these drains and no others. They are saved soon, or by `save`."""
-        self._use({**self._all, name: drains})
+        self._replace_all({**self._by_name, name: drains})
 
     async def load(self, announcer_directory: str = "") -> None:
         """Add the saved drains of the directories that were not read yet."""
@@ -117,12 +120,12 @@ class Drains:
             # there.
             if not self._state and announcer and announcer.path != self.directory.path:
                 if self.current:
-                    self._superseded.append((self.directory, FILE))
-                    self._use(self._all)  # so that they are saved in the new directory
+                    self._obsolete_files.append((self.directory, FILE))
+                    self._replace_all(self._by_name)  # so that they are saved in the new directory
                 self.directory = announcer
             for directory in (self._state, announcer):
-                if directory and directory.path not in self._read:
-                    self._read.add(directory.path)
+                if directory and directory.path not in self._loaded_directories:
+                    self._loaded_directories.add(directory.path)
                     reading = disk.start(directory.path, partial(self._read_files, directory))
                     # If the disk is slow, go on without the saved drains, and merge them when they arrive.
                     if await reading.wait_async():
@@ -137,12 +140,14 @@ class Drains:
     def _restore(self, saved: ByName) -> None:
         """Merge saved drains into the present ones, which are newer."""
         merged = dict(saved)
-        for name, drains in self._all.items():
+        for name, drains in self._by_name.items():
             older = merged.get(name, ())
-            kept = [old for old in older if not any(replaces(new, old, keep_others=False) for new in drains)]
-            merged[name] = [*drains, *kept]
+            not_replaced = [
+                old for old in older if not any(replaces(new, old, keep_others=False) for new in drains)
+            ]
+            merged[name] = [*drains, *not_replaced]
         if saved:
-            self._use(merged)
+            self._replace_all(merged)
 
     def _read_files(self, directory: StateDirectory) -> ByName:
         def parse(content: Json) -> list[tuple[str, list[Drain]]]:
@@ -151,12 +156,12 @@ class Drains:
 
         drains = dict(directory.load(FILE, parse) or ())
         if drains:
-            self._superseded.append((directory, FILE))
+            self._obsolete_files.append((directory, FILE))
         if directory is self._state:
-            of_vrrp = directory.load(VRRP_FILE, _parse_drain)
-            if of_vrrp:
-                self._superseded.append((directory, VRRP_FILE))
-                drains = {ALL: [of_vrrp], **drains}
+            vrrp_drain = directory.load(VRRP_FILE, _parse_drain)
+            if vrrp_drain:
+                self._obsolete_files.append((directory, VRRP_FILE))
+                drains = {ALL: [vrrp_drain], **drains}
         return drains
 
     async def save(self) -> bool:
@@ -164,16 +169,16 @@ class Drains:
         async with self._lock:
             if self.directory and (self._is_dirty or self.has_failed):
                 self._is_dirty = False
-                self.has_failed = not await asyncio.to_thread(self._write_file, self._all)
+                self.has_failed = not await asyncio.to_thread(self._write_file, self._by_name)
         return bool(self.directory) and not self.has_failed
 
     def _write_file(self, drains: ByName) -> bool:
         content = {name: _format_entry(entry) for name, entry in drains.items()}
         if not self.directory.save(FILE, {**content, PRIVATE: bool(self._state)}):
             return False
-        while self._superseded:
+        while self._obsolete_files:
             # Remove the files that the drains came from, except for the one that was just written.
-            directory, file = self._superseded.pop()
+            directory, file = self._obsolete_files.pop()
             if (directory.path, file) != (self.directory.path, FILE):
                 directory.remove(file.name)
         return True
@@ -184,23 +189,25 @@ class Drains:
         if self._task is not None:
             await cancel_and_wait([self._task])
 
-    def _use(self, drains: ByName) -> None:
-        self._all = {name: sorted(entry, key=end_of, reverse=True) for name, entry in drains.items() if entry}
-        self.current = {name: entry[0] for name, entry in self._all.items()}
+    def _replace_all(self, drains: ByName) -> None:
+        self._by_name = {
+            name: sorted(entry, key=end_of, reverse=True) for name, entry in drains.items() if entry
+        }
+        self.current = {name: entry[0] for name, entry in self._by_name.items()}
         self._is_dirty = True
         if self._task is None or self._task.done():
-            self._task = start_loop(self._maintain, "drains")
+            self._task = start_loop(self._save_and_expire, "drains")
         self._on_change()
 
-    async def _maintain(self) -> None:
+    async def _save_and_expire(self) -> None:
         """Save changes and end drains in time, until neither is left to do."""
         while True:
-            active = {name: self.all_of(name, time.time()) for name in self._all}
-            if active != self._all:
-                self._use(active)
+            active = {name: self.all_of(name, time.time()) for name in self._by_name}
+            if active != self._by_name:
+                self._replace_all(active)
             await self.save()
             is_unsaved = self.has_failed or (self._is_dirty and self.directory)
-            is_timed = any(drain.expires_at for entry in self._all.values() for drain in entry)
+            is_timed = any(drain.expires_at for entry in self._by_name.values() for drain in entry)
             if not is_unsaved and not is_timed:
                 return
             await asyncio.sleep(CLOCK_INTERVAL)

@@ -131,8 +131,8 @@ def desired(
             slot = configured_slot.on(dataplane)
             service = slot.service if options is NO_OPTIONS else replace(slot.service, options=options)
             family = Family.INET if slot.is_nat64 else service.key.family
-            entry = _entry(table, service, local, family, marks.ranges.get(service.key, ()))
-            _merge(entry, _placed(destinations, slot))
+            entry = _add_service(table, service, local, family, marks.ranges.get(service.key, ()))
+            _add_destinations(entry, _adapt_to_slot(destinations, slot))
             if pool.diverts:
                 rerouted.add(service.key)
     if dataplane not in SKIP_UNUSABLE:
@@ -166,12 +166,12 @@ def sharing(config: Config, marks: FwmarkAllocation = NO_MARKS) -> tuple[tuple[i
     service in common with it."""
     keys = [[slot.service.key for slot in slots(vs, config, marks)] for vs in config.virtual_servers]
     users: dict[ServiceKey, list[int]] = {}
-    for index, own_keys in enumerate(keys):
-        for key in own_keys:
+    for index, vs_keys in enumerate(keys):
+        for key in vs_keys:
             users.setdefault(key, []).append(index)
     sharers = []
-    for own_keys in keys:
-        indexes = {user for key in own_keys for user in users[key]}
+    for vs_keys in keys:
+        indexes = {user for key in vs_keys for user in users[key]}
         sharers.append(tuple(sorted(indexes)))
     return tuple(sharers)
 
@@ -261,12 +261,12 @@ def _destinations(vs: VirtualServer, pool: Decision) -> Iterator[Destination]:
         yield Destination(sorry.endpoint, sorry.forwarding, weight, tunnel=sorry.tunnel)
 
 
-def _placed(destinations: Iterable[Destination], slot: Slot) -> Iterator[Destination]:
+def _adapt_to_slot(destinations: Iterable[Destination], slot: Slot) -> Iterator[Destination]:
     """Yield the destinations that the service can have, with the port that they have in it."""
-    own_class = IPv4Address if slot.service.key.family is Family.INET else IPv6Address
+    address_class = IPv4Address if slot.service.key.family is Family.INET else IPv6Address
     for destination in destinations:
         # The fast path for the usual case, in which `place_in` would return the endpoint unchanged.
-        if slot.port is None and isinstance(destination.endpoint.address, own_class):
+        if slot.port is None and isinstance(destination.endpoint.address, address_class):
             yield destination
             continue
         endpoint = place_in(slot, destination.endpoint, destination.forwarding)
@@ -343,7 +343,7 @@ def _expand(ranges: tuple[AddressRange, ...]) -> LocalAddresses:
     return {address: getattr(range_, "interface", "") for range_ in ranges for address in range_.addresses()}
 
 
-def _entry(
+def _add_service(
     table: Table, service: Service, local: LocalAddresses, family: Family, ranges: tuple[FwmarkRange, ...]
 ) -> ServiceEntry:
     """Return the service's entry in `table`, after adding it and the local addresses of that family."""
@@ -362,7 +362,7 @@ def _entry(
     return entry
 
 
-def _merge(entry: ServiceEntry, destinations: Iterable[Destination]) -> None:
+def _add_destinations(entry: ServiceEntry, destinations: Iterable[Destination]) -> None:
     """Add destinations to a service. Of two with one endpoint, the first with a weight above 0 is kept."""
     for destination in destinations:
         present = entry.destinations.setdefault(destination.endpoint, destination)

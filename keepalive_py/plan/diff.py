@@ -41,33 +41,33 @@ def diff(want: Table, have: Table, *, owned: AbstractSet[ServiceKey] | None = No
     for key, entry in want.items():
         present = have.get(key)
         if present is None:
-            steps += _new(entry)
+            steps += _new_service_steps(entry)
         elif present is not entry:
-            steps += _changed(present, entry)
+            steps += _changed_service_steps(present, entry)
     steps += [DeleteService(key) for key in have if key not in want and (owned is None or key in owned)]
     return steps
 
 
-def _new(entry: ServiceEntry) -> list[Step]:
+def _new_service_steps(entry: ServiceEntry) -> list[Step]:
     key = entry.service.key
     return [
         AddService(entry.service),
-        *_local(AddLocalAddress, entry, ()),
+        *_local_address_steps(AddLocalAddress, entry, ()),
         *(step for destination in entry.destinations.values() for step in add_steps(key, destination)),
         *_fwmark_steps(entry, ()),
     ]
 
 
-def _changed(have: ServiceEntry, want: ServiceEntry) -> list[Step]:
+def _changed_service_steps(have: ServiceEntry, want: ServiceEntry) -> list[Step]:
     key = want.service.key
     steps: list[Step] = []
     if have.service != want.service:
         steps.append(EditService(want.service))
-    steps += _local(AddLocalAddress, want, have.local_addresses)
+    steps += _local_address_steps(AddLocalAddress, want, have.local_addresses)
     # Dicts remember the hashes of their keys, so comparing them first is faster than looking up each server.
     if have.destinations is not want.destinations and have.destinations != want.destinations:
-        steps += _destinations(key, have.destinations, want.destinations)
-    steps += _local(DeleteLocalAddress, have, want.local_addresses)
+        steps += _destination_steps(key, have.destinations, want.destinations)
+    steps += _local_address_steps(DeleteLocalAddress, have, want.local_addresses)
     steps += _fwmark_steps(want, have.fwmark_ranges)
     return steps
 
@@ -76,7 +76,7 @@ def _fwmark_steps(entry: ServiceEntry, before: tuple[FwmarkRange, ...]) -> list[
     return [] if entry.fwmark_ranges == before else [SetFwmarkRanges(entry.service.key, entry.fwmark_ranges)]
 
 
-def _local(
+def _local_address_steps(
     step: type[AddLocalAddress | DeleteLocalAddress], entry: ServiceEntry, others: tuple[Address, ...]
 ) -> list[Step]:
     """Return a step for each local address of `entry` that is not in `others`."""
@@ -103,7 +103,7 @@ def add_steps(key: ServiceKey, destination: Destination) -> list[Step]:
     return [AddDestination(key, weighted), EditDestination(key, destination)]
 
 
-def _destinations(
+def _destination_steps(
     key: ServiceKey, have: dict[Endpoint, Destination], want: dict[Endpoint, Destination]
 ) -> list[Step]:
     adds: list[Step] = []

@@ -89,38 +89,38 @@ def allocate(config: Config, before: FwmarkAllocation, present: Table) -> Fwmark
     `before` is the allocation of the running configuration, and `present` is the kernel's table."""
     if config.global_defs.nftables_ipvs is None:
         return NO_MARKS
-    uses = _uses(config)
+    uses = _lines_by_use(config)
     ranges = _disjoint(uses)
     configured = _configured_marks(config)
 
     # First choice: the mark that the use has now.
-    given: dict[GroupUse, int] = {}
+    mark_by_use: dict[GroupUse, int] = {}
     for use in uses:
         mark = before.given.get(use, 0)
         if mark and mark not in configured:
-            given[use] = mark
+            mark_by_use[use] = mark
 
     # Second choice: the mark from before a restart, recognized by the start of one of its ranges.
-    marks = _marks_by_start(present)
+    kernel_marks = _marks_by_start(present)
     taken = {*configured, *before.given.values()}
     for use in uses:
         starts = (_start(use.family, range_) for range_ in ranges[use])
-        old = next((marks[start] for start in starts if start in marks), 0)
-        if use not in given and old and old not in taken:
-            given[use] = old
+        old = next((kernel_marks[start] for start in starts if start in kernel_marks), 0)
+        if use not in mark_by_use and old and old not in taken:
+            mark_by_use[use] = old
             taken.add(old)
 
     # Otherwise the next free mark. The search wraps around to 1.
     taken.update(key.fwmark for key in present)
     first = config.global_defs.nftables_ipvs_start_fwmark
     free = (mark for mark in itertools.chain(range(first, UINT32 + 1), range(1, first)) if mark not in taken)
-    given = {use: given.get(use) or next(free) for use in uses}
+    mark_by_use = {use: mark_by_use.get(use) or next(free) for use in uses}
     return FwmarkAllocation(
-        given, {ServiceKey(use.family, fwmark=mark): ranges[use] for use, mark in given.items()}
+        mark_by_use, {ServiceKey(use.family, fwmark=mark): ranges[use] for use, mark in mark_by_use.items()}
     )
 
 
-def _uses(config: Config) -> dict[GroupUse, list[tuple[AddressRange, int]]]:
+def _lines_by_use(config: Config) -> dict[GroupUse, list[tuple[AddressRange, int]]]:
     """Return the address ranges and ports of each use, in the order of the virtual servers and of the
     group."""
     uses: dict[GroupUse, list[tuple[AddressRange, int]]] = {}
@@ -179,10 +179,10 @@ def _disjoint(
     for use, lines in uses.items():
         ports = by_port.setdefault((use.family, use.protocol), {})
         for addresses, port in lines:
-            kept = ports.setdefault(port, [])
+            claimed = ports.setdefault(port, [])
             whole = _Piece(int(addresses.first), int(addresses.last), use)
-            for piece in list(_uncovered(whole, kept)):
-                kept.insert(bisect_right(kept, piece.first, key=_first_of), piece)
+            for piece in list(_uncovered(whole, claimed)):
+                claimed.insert(bisect_right(claimed, piece.first, key=_first_of), piece)
     # A line with a port gets that port. A line without one gets all remaining ports.
     ranges: dict[GroupUse, list[tuple[int, int, int, int]]] = {use: [] for use in uses}
     for ports in by_port.values():
@@ -209,12 +209,12 @@ def _first_of(piece: _Piece) -> int:
     return piece.first
 
 
-def _uncovered(piece: _Piece, kept: Sequence[_Piece]) -> Iterator[_Piece]:
-    """Yield the parts of `piece` that are not in `kept` (sorted, disjoint)."""
+def _uncovered(piece: _Piece, claimed: Sequence[_Piece]) -> Iterator[_Piece]:
+    """Yield the parts of `piece` that are not in `claimed` (sorted, disjoint)."""
     first = piece.first
-    index = max(bisect_right(kept, first, key=_first_of) - 1, 0)
-    while index < len(kept) and kept[index].first <= piece.last:
-        other = kept[index]
+    index = max(bisect_right(claimed, first, key=_first_of) - 1, 0)
+    while index < len(claimed) and claimed[index].first <= piece.last:
+        other = claimed[index]
         index += 1
         if other.last < first:
             continue

@@ -20,8 +20,8 @@ component that derives anything from real servers overrides these two methods. I
 `change.alters(its_function)`, which looks only at the changed services. If a template uses a pool for more
 than real servers, the components are configured as at a reload.
 
-A server that its source has dropped has a removal state (`Departure`, explained in `membership`). A server that
-fails its checks while its source still lists it is drained too, but has no such state. The package `health`
-starts that drain by setting `finishing_since` together with the check's result, so that the server never
-leaves the table before its drain begins.
+A server that its source has dropped has a removal state (`Departure`, explained in `membership`). A server
+that fails its checks while its source still lists it is drained too, but has no such state. The package
+`health` starts that drain by setting `finishing_since` together with the check's result, so that the server
+never leaves the table before its drain begins.
 """

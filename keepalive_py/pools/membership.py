@@ -97,9 +97,9 @@ class PoolMembership:
     A drain ends early only if the number of connections is known to be 0. A failed check does not end it,
     because a server that shuts down closes its port first. Only `drain_timeout` cuts connections.
 
-    A new membership gets its state from `succeed` and `take_over` when the configuration changes, or from
-    `restore` and `wait_for_answer` at a start. After that, call `review` when a source has changed, and
-    regularly while `is_moving`.
+    A new membership gets its state from `inherit_from` and `take_over` when the configuration changes, or
+    from `restore` and `wait_for_answer` at a start. After that, call `review` when a source has changed, and
+    regularly while `needs_polling`.
     """
 
     def __init__(self, written: VirtualServer) -> None:
@@ -114,36 +114,38 @@ class PoolMembership:
         self._finishing_since: list[float] = []  # of the listed servers that have failed and are drained
         # The names of the members that were restored at the start, while they wait for the first reply of
         # DNS. None if nothing waits; an empty set if only leavers do.
-        self._unconfirmed: set[str] | None = None
+        self._members_awaiting_dns: set[str] | None = None
 
     # ------------------------------------------------------------ the initial state
 
-    def succeed(self, former: PoolMembership, now: float, *, is_reload: bool) -> None:
+    def inherit_from(self, former: PoolMembership, now: float, *, is_reload: bool) -> None:
         """Take over the members and leavers of the previous configuration's membership."""
         for key, listing in self.listings.items():
             if key in former.listings:
-                listing.succeed(former.listings[key], now)
-        self._unconfirmed = former._unconfirmed
+                listing.inherit_from(former.listings[key], now)
+        self._members_awaiting_dns = former._members_awaiting_dns
         for endpoint, leaver in former.leavers.items():
-            server = self._adapt(leaver.server) if is_reload else leaver.server
+            server = self._with_current_settings(leaver.server) if is_reload else leaver.server
             self.leavers[endpoint] = Leaver(server, leaver.since)
 
     def take_over(self, servers: Iterable[RealServer], now: float, *, is_reload: bool) -> None:
         """Make leavers of all servers that ran before. `review` undoes that for those still listed."""
         for server in servers:
             if server.endpoint not in self.leavers:
-                adapted = self._adapt(server) if is_reload else server
+                adapted = self._with_current_settings(server) if is_reload else server
                 self._add_leaver(adapted, now)
 
     def restore(self, leaver: Leaver) -> None:
         """Continue the departure of a server that only the state directory or the kernel's table knows."""
-        self.leavers.setdefault(leaver.server.endpoint, Leaver(self._adapt(leaver.server), leaver.since))
+        self.leavers.setdefault(
+            leaver.server.endpoint, Leaver(self._with_current_settings(leaver.server), leaver.since)
+        )
 
     def wait_for_answer(self) -> None:
         """Keep the saved servers out of the table until DNS has replied. Their addresses may have gone to
         other applications while this node was off."""
         if self.listings and (self._member_names() or self.leavers):
-            self._unconfirmed = self._member_names()
+            self._members_awaiting_dns = self._member_names()
 
     def _member_names(self) -> set[str]:
         return {name for listing in self.listings.values() for name in listing.members}
@@ -152,7 +154,7 @@ class PoolMembership:
         departure = Departure.STANDING_IN if server.departure is Departure.NONE else server.departure
         self.leavers[server.endpoint] = Leaver(replace(server, departure=departure, awaits_dns=False), now)
 
-    def _adapt(self, server: RealServer) -> RealServer:
+    def _with_current_settings(self, server: RealServer) -> RealServer:
         """Return a server of another configuration as this configuration can run it.
 
         It gets the settings of a pool that could list it. Otherwise it loses its scripts, functions, tracked
@@ -171,29 +173,29 @@ class PoolMembership:
 
     # ------------------------------------------------------------ decisions
 
-    def review(self, seen: Observations) -> bool:
+    def review(self, observed: Observations) -> bool:
         """Update `effective` from the sources, and advance the leavers. Return whether it has changed."""
-        self._is_udp = seen.service is not None and seen.service.is_udp
+        self._is_udp = observed.service is not None and observed.service.is_udp
         for listing in self.listings.values():
-            listing.review(seen.failures, seen.now)
+            listing.review(observed.failures, observed.now)
         listed = self._list_servers()
         for endpoint, server in self._listed.items():
             if endpoint not in listed:
-                self._add_leaver(server, seen.now)
+                self._add_leaver(server, observed.now)
         self._listed = listed
-        states = {state.rs.endpoint: state for state in seen.service.servers} if seen.service else {}
-        must_retain = self._retention_rule(seen, states)
+        states = {state.rs.endpoint: state for state in observed.service.servers} if observed.service else {}
+        must_retain = self._retention_rule(observed, states)
         leavers = {}
         for endpoint, leaver in self.leavers.items():
             if endpoint not in listed:
-                moved = self._advance(leaver, seen, states.get(endpoint), must_retain)
+                moved = self._advance(leaver, observed, states.get(endpoint), must_retain)
                 if moved is not None:
                     leavers[endpoint] = moved
         # Beyond the limit, the oldest leavers are dropped.
         self.leavers = dict(list(leavers.items())[-MAX_LEAVERS:])
         servers = self._in_order()
-        if not seen.is_answer_pending:
-            self._unconfirmed = None
+        if not observed.is_answer_pending:
+            self._members_awaiting_dns = None
         if self.awaits_answer:
             written = {server.endpoint for server in self.written.real_servers}
             servers = [replace(server, awaits_dns=server.endpoint not in written) for server in servers]
@@ -203,22 +205,27 @@ class PoolMembership:
         self.effective = effective
         return True
 
-    def find_finished(self, seen: Observations, clock_offset: float) -> list[ServerState]:
+    def find_finished(self, observed: Observations, clock_offset: float) -> list[ServerState]:
         """Return the listed servers that have failed their checks, and whose drain is over.
 
         A drain also ends if the server's host no longer answers at all, because its clients would hang.
-        Failed servers that `depool_threshold` keeps in the pool (`held`) are skipped. Adding `clock_offset`
-        converts the event loop's time, which `finishing_since` uses, to the clock of `seen.now`.
+        Failed servers that `depool_threshold` keeps in the pool (`kept_despite_failure`) are skipped. Adding
+        `clock_offset` converts the event loop's time, which `finishing_since` uses, to the clock of
+        `observed.now`.
         """
         self._finishing_since = []
-        if seen.service is None:
+        if observed.service is None:
             return []
         finished = []
-        for state in seen.service.servers:
-            if state.finishing_since is None or state.held or state.rs.endpoint not in self._listed:
+        for state in observed.service.servers:
+            if (
+                state.finishing_since is None
+                or state.kept_despite_failure
+                or state.rs.endpoint not in self._listed
+            ):
                 continue
             since = state.finishing_since + clock_offset
-            if has_fallen_silent(state) or self._is_drained(state.rs.endpoint, since, seen):
+            if has_fallen_silent(state) or self._is_drained(state.rs.endpoint, since, observed):
                 finished.append(state)
             else:
                 self._finishing_since.append(since)
@@ -227,25 +234,25 @@ class PoolMembership:
     def _list_servers(self) -> dict[Endpoint, RealServer]:
         """Return the servers of the file and of the pools. For the same endpoint, the file's server wins."""
         written = self.written.real_servers
-        own = {server.endpoint for server in written if not server.is_pattern}
+        static_endpoints = {server.endpoint for server in written if not server.is_pattern}
         listed: dict[Endpoint, RealServer] = {}
         for entry in written:
             if isinstance(entry, DnsPool):
                 for server in self.listings[listing_key(entry)].servers():
-                    if server.endpoint not in own:
+                    if server.endpoint not in static_endpoints:
                         listed.setdefault(server.endpoint, server)
             else:
                 listed[entry.endpoint] = entry
         return listed
 
     def _retention_rule(
-        self, seen: Observations, states: Mapping[Endpoint, ServerState]
+        self, observed: Observations, states: Mapping[Endpoint, ServerState]
     ) -> Callable[[RealServer], bool]:
         """Return a function that tells whether a leaver must be retained, because the listed servers cannot
         yet do without it."""
-        if seen.service is None:
+        if observed.service is None:
             return lambda server: True  # no check has run yet
-        if self.awaits_answer and self._member_names() != self._unconfirmed:
+        if self.awaits_answer and self._member_names() != self._members_awaiting_dns:
             return lambda server: False  # the saved servers are outdated, and have no clients to keep
         known_sources = {source_of(listing.pool) for listing in self.listings.values() if listing.members}
         lacks_an_answer = any(not listing.members for listing in self.listings.values())
@@ -259,57 +266,65 @@ class PoolMembership:
         up = [server for server in primaries if is_up(server)]
         quorum = max(1, self.written.quorum - self.written.hysteresis)
         # The listed primaries do not suffice: they lack the quorum, or fewer than half of them are up.
-        is_short = sum(server.weight for server in up) < quorum or 2 * len(up) < len(primaries)
+        lacks_capacity = sum(server.weight for server in up) < quorum or 2 * len(up) < len(primaries)
         # Retaining a leaver helps only if a server of a pool can still come up.
-        is_waiting = any(server.source and not is_up(server) for server in listed)
+        can_improve = any(server.source and not is_up(server) for server in listed)
         has_backup = any(server.is_backup and is_up(server) for server in listed)
 
         def is_needed(leaver: RealServer) -> bool:
             if lacks_an_answer and leaver.source not in known_sources:
                 return True  # a pool has no members yet, and its first answer may list this server
             # A leaving backup is not needed while a listed backup is up.
-            return is_short and is_waiting and not (leaver.is_backup and has_backup)
+            return lacks_capacity and can_improve and not (leaver.is_backup and has_backup)
 
         return is_needed
 
     def _advance(
         self,
         leaver: Leaver,
-        seen: Observations,
+        observed: Observations,
         state: ServerState | None,
         must_retain: Callable[[RealServer], bool],
     ) -> Leaver | None:
         """Return the leaver as it is now, or None if it is gone."""
         server = leaver.server
         if server.departure is Departure.ENDED:
-            return leaver if seen.now - leaver.since < ENDING_TIME else None
+            return leaver if observed.now - leaver.since < ENDING_TIME else None
         if server.departure is Departure.DRAINING:
-            return self._advance_drain(leaver, seen)
+            return self._advance_drain(leaver, observed)
         is_serving = state is None or state.serving
         has_replies = all(listing.has_reply for listing in self.listings.values())
         # DNS has dropped the server and its checks have failed lately. If they pass again, another
         # application may have its address, so it is not retained.
-        is_gone = has_replies and server.endpoint in seen.failures.recent
+        is_gone = has_replies and server.endpoint in observed.failures.recent
         if is_serving and not is_gone and must_retain(server):
             return leaver
         is_finishing = state is not None and state.finishing_since is not None
         # In each of these cases the server may still be in the table, here or on another node.
-        if is_serving or is_finishing or server.inhibit_on_failure or seen.is_shared:
-            return leaver.moved_to(Departure.DRAINING, seen.now)
+        if is_serving or is_finishing or server.inhibit_on_failure or observed.is_shared:
+            return leaver.moved_to(Departure.DRAINING, observed.now)
         return None  # its checks have taken it out of the table already
 
-    def _advance_drain(self, leaver: Leaver, seen: Observations) -> Leaver | None:
+    def _advance_drain(self, leaver: Leaver, observed: Observations) -> Leaver | None:
         endpoint = leaver.server.endpoint
-        if not self._is_drained(endpoint, leaver.since, seen):
+        if not self._is_drained(endpoint, leaver.since, observed):
             return leaver
         # ENDED is only needed to cut the remaining connections. An unknown count is None, not 0.
-        return None if seen.connections.get(endpoint) == 0 else leaver.moved_to(Departure.ENDED, seen.now)
+        return (
+            None
+            if observed.connections.get(endpoint) == 0
+            else leaver.moved_to(Departure.ENDED, observed.now)
+        )
 
-    def _is_drained(self, endpoint: Endpoint, since: float, seen: Observations) -> bool:
-        drained_for = seen.now - since
+    def _is_drained(self, endpoint: Endpoint, since: float, observed: Observations) -> bool:
+        drained_for = observed.now - since
         if drained_for >= self.drain_timeout:
             return True
-        return seen.connections.get(endpoint) == 0 and drained_for >= MIN_DRAIN_TIME and not seen.is_shared
+        return (
+            observed.connections.get(endpoint) == 0
+            and drained_for >= MIN_DRAIN_TIME
+            and not observed.is_shared
+        )
 
     def _in_order(self) -> list[RealServer]:
         """Return all servers. A leaver is placed where its source would list it, so that no server has to
@@ -341,15 +356,15 @@ class PoolMembership:
         return UDP_DRAIN_TIMEOUT if self._is_udp else DRAIN_TIMEOUT
 
     @property
-    def is_moving(self) -> bool:
+    def needs_polling(self) -> bool:
         """Whether time, checks or connections can change the membership while its sources stay the same."""
         if self.leavers or self._finishing_since or self.awaits_answer:
             return True
-        return any(listing.is_moving for listing in self.listings.values())
+        return any(listing.needs_polling for listing in self.listings.values())
 
     @property
     def awaits_answer(self) -> bool:
-        return self._unconfirmed is not None
+        return self._members_awaiting_dns is not None
 
     def leavers_in(self, departure: Departure) -> list[Leaver]:
         return [leaver for leaver in self.leavers.values() if leaver.server.departure is departure]

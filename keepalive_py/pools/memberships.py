@@ -20,20 +20,21 @@ __all__ = ["PoolMemberships"]
 
 
 class PoolMemberships:
-    """All memberships, by the keys of `keys_of`. It turns the written configuration into the one that runs."""
+    """All memberships, by the keys of `keys_of`. It turns the written configuration into the one that
+    runs."""
 
     def __init__(self) -> None:
         self.by_key: dict[str, PoolMembership] = {}
         # The index of `keys_like`, built on first use.
         self._keys_by_name: dict[str, list[str]] = {}
         self._written = Config()
-        self._services: dict[str, VirtualServer] = {}  # all of the written configuration
-        # The memberships that the last reload has removed. If that reload is undone while DNS is down, they are
-        # the only record of the pools' members.
+        self._virtual_servers: dict[str, VirtualServer] = {}  # all of the written configuration
+        # The memberships that the last reload has removed. If that reload is undone while DNS is down, they
+        # are the only record of the pools' members.
         self._removed: dict[str, PoolMembership] = {}
         # The last result of `pair_with`, and its argument.
-        self._paired: dict[str, ServiceState] = {}
-        self._paired_from: Sequence[ServiceState] = ()
+        self._states_by_key: dict[str, ServiceState] = {}
+        self._states_cached_for: Sequence[ServiceState] = ()
 
     def configure(
         self, written: Config, registered: RegisteredServers | None, now: float, *, is_reload: bool
@@ -46,7 +47,7 @@ class PoolMemberships:
         memberships: dict[str, PoolMembership] = {}
         for key, vs in services.items():
             # An unchanged virtual server is the same object as before, and keeps its membership, if any.
-            if vs is self._services.get(key):
+            if vs is self._virtual_servers.get(key):
                 if key in before:
                     memberships[key] = before[key]
                 continue
@@ -60,8 +61,8 @@ class PoolMemberships:
         self.by_key = memberships
         self._keys_by_name = {}
         self._written = written
-        self._services = services
-        self._paired_from = ()
+        self._virtual_servers = services
+        self._states_cached_for = ()
         return [key for key, membership in memberships.items() if membership is not before.get(key)]
 
     def _create(self, key: str, vs: VirtualServer, now: float, *, is_reload: bool) -> PoolMembership | None:
@@ -73,13 +74,15 @@ class PoolMemberships:
             return None
         membership = PoolMembership(vs)
         if former is not None:
-            membership.succeed(former, now, is_reload=is_reload)
+            membership.inherit_from(former, now, is_reload=is_reload)
         membership.take_over(
-            self._handed_over(key, membership, is_reload=is_reload), now, is_reload=is_reload
+            self._servers_to_carry_over(key, membership, is_reload=is_reload), now, is_reload=is_reload
         )
         return membership
 
-    def _handed_over(self, key: str, membership: PoolMembership, *, is_reload: bool) -> list[RealServer]:
+    def _servers_to_carry_over(
+        self, key: str, membership: PoolMembership, *, is_reload: bool
+    ) -> list[RealServer]:
         """Return the running servers that have to be drained if the new membership does not list them.
 
         - If only registrations have changed, these are all running servers.
@@ -89,7 +92,7 @@ class PoolMemberships:
           from the file goes at once, as in keepalived.
         """
         former = self.by_key.get(key)
-        running = former.effective if former else self._services.get(key)
+        running = former.effective if former else self._virtual_servers.get(key)
         if running is None:
             return []
         known_pools = former.listings.keys() if former else set()
@@ -110,14 +113,16 @@ class PoolMemberships:
     def require(self, key: str) -> PoolMembership | None:
         """Return the membership of a virtual server, and create it if needed. Return None for an unknown key.
 
-        A virtual server whose registered pool is empty has no membership, but may have saved leavers to drain.
+        A virtual server whose registered pool is empty has no membership, but may have saved leavers to
+        drain.
         """
-        if key not in self.by_key and key in self._services:
-            self.by_key[key] = PoolMembership(self._services[key])
+        if key not in self.by_key and key in self._virtual_servers:
+            self.by_key[key] = PoolMembership(self._virtual_servers[key])
         return self.by_key.get(key)
 
     def keys_like(self, vs: VirtualServer) -> list[str]:
-        """Return the keys of all memberships for the service of `vs`. A file may define it in several blocks."""
+        """Return the keys of all memberships for the service of `vs`. A file may define it in several
+        blocks."""
         if not self._keys_by_name:
             for key, membership in self.by_key.items():
                 self._keys_by_name.setdefault(service_key(membership.written), []).append(key)
@@ -128,17 +133,19 @@ class PoolMemberships:
         `configure`."""
         if not self.by_key:
             return {}
-        if services is not self._paired_from:
-            self._paired = dict(zip(keys_of(service.vs for service in services), services, strict=True))
-            self._paired_from = services
-        return self._paired
+        if services is not self._states_cached_for:
+            self._states_by_key = dict(
+                zip(keys_of(service.vs for service in services), services, strict=True)
+            )
+            self._states_cached_for = services
+        return self._states_by_key
 
     def effective(self) -> Config:
         """Return the configuration with the servers of all memberships."""
         if not self.by_key:
             return self._written
         services = []
-        for key, vs in self._services.items():
+        for key, vs in self._virtual_servers.items():
             services.append(self.by_key[key].effective if key in self.by_key else vs)
         return replace(self._written, virtual_servers=tuple(services), filled_from=self._written)
 

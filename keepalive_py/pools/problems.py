@@ -71,8 +71,8 @@ def _effect_of(failure: LookupFailed, listing: Listing) -> str:
 
 
 def retained_server_problems(membership: PoolMembership, now: float) -> Iterator[Problem]:
-    standing_in = membership.leavers_in(Departure.STANDING_IN)
-    names = [str(leaver.server.endpoint) for leaver in standing_in if now - leaver.since >= MAX_HANDOVER_TIME]
+    retained = membership.leavers_in(Departure.STANDING_IN)
+    names = [str(leaver.server.endpoint) for leaver in retained if now - leaver.since >= MAX_HANDOVER_TIME]
     if names:
         what = "servers that no source lists still get clients, because too few listed ones are up"
         remedy = "see why with: keepalive-ctl servers"

@@ -1,8 +1,8 @@
 """Save the members of DNS pools and the servers that are being drained, so that they survive a restart.
 
 They are kept as JSON in the state directory. `pools.membership` explains memberships and leavers, and
-`pools.dns.removals` the fields `kept`, `removed`, `surplus` and `vacancies`. The members of registered pools
-are saved by `system/saved_pools.py` instead, because loading a configuration needs them.
+`pools.dns.removals` the fields `kept`, `removed`, `surplus` (there `newcomers`) and `vacancies`. The members
+of registered pools are saved by `system/saved_pools.py` instead, because loading a configuration needs them.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def _membership_as_json(membership: SavedMembership) -> Json:
             "members": [_member_as_json(member) for member in listing.members],
             "kept": list(listing.removals.expiries.kept),
             "removed": listing.removals.expiries.removed,
-            "surplus": listing.removals.surplus,
+            "surplus": listing.removals.newcomers,
             "vacancies": listing.removals.vacancies,
             "missing": listing.missing,
         }
@@ -108,11 +108,11 @@ def _parse_listing(saved: Json) -> SavedListing:
     kept = {typed(name, str): None for name in saved["kept"]}
     removed = {name: _parse_time(at) for name, at in saved["removed"].items()}
     # The files of release 0.6.0 lack the next three keys. Their kept servers are taken as the missing ones.
-    surplus = {name: _parse_time(at) for name, at in saved.get("surplus", {}).items()}
+    newcomers = {name: _parse_time(at) for name, at in saved.get("surplus", {}).items()}
     vacancies = tuple(map(_parse_time, saved.get("vacancies", ())))
     missing = tuple(typed(name, str) for name in saved.get("missing", kept))
     members = tuple(map(_parse_member, saved["members"]))
-    return SavedListing(members, Removals(ExpiredServers(kept, removed), surplus, vacancies), missing)
+    return SavedListing(members, Removals(ExpiredServers(kept, removed), newcomers, vacancies), missing)
 
 
 def _parse_member(saved: Json) -> Member:

@@ -76,7 +76,15 @@ class ModelDaemon(Component):
         self.running = RunningConfig(choose_at_start(OPTIONS, host.state, self._load))
         self.history = ConfigHistory(host.state, OPTIONS.config_history)
         steps = reloader.Reloader(
-            OPTIONS, self.running, basic, self._grow_for, self.history, self._load, outside, outside, ""
+            OPTIONS,
+            self.running,
+            basic,
+            self._ensure_assembly_for,
+            self.history,
+            self._load,
+            outside,
+            outside,
+            "",
         )
         self.life_cycle = LifeCycle(steps, self.signalled, lambda: ModelTrial(host, world))
         self.requests = config_requests.ConfigRequests(steps, self.life_cycle, None)
@@ -88,7 +96,7 @@ class ModelDaemon(Component):
     @property
     def request(self):
         """The one that is being served; None at the start."""
-        return next((reload.request for reload in self.life_cycle._reloads), None)
+        return next((reload.request for reload in self.life_cycle._queue), None)
 
     def _load(self, _options, capture=None, known=None):
         paths = self._host.paths
@@ -109,7 +117,7 @@ class ModelDaemon(Component):
     def _on_read(self, loaded, _running):
         self._last_read = loaded.capture.texts
 
-    async def _grow_for(self, _config):
+    async def _ensure_assembly_for(self, _config):
         pass
 
     async def review_reload(self, config):
@@ -128,7 +136,7 @@ class ModelDaemon(Component):
         elif kind == "reload_complete":
             self._world.on_complete(self._host)
 
-    async def write_down(self):
+    async def render_all(self):
         pass
 
 

@@ -168,13 +168,13 @@ class Api(HttpApplication):
             finally:
                 if resource.method != "GET":
                     self.account_of(call.caller).charge(CHANGE_COST)
-                    self.host.response_cache.clear(forgives=call.caller.operates_node)
+                    self.host.response_cache.clear(resets_limits=call.caller.operates_node)
         # A shared response must not depend on the caller, except on the services that the caller may see.
         anonymous = dataclasses.replace(NOBODY, services=call.caller.services)
-        impersonal = dataclasses.replace(call, caller=anonymous, header={})
+        anonymous_call = dataclasses.replace(call, caller=anonymous, header={})
 
         async def compute() -> RawResponse:
-            response = aliased(resource, await resource.handler(impersonal))
+            response = aliased(resource, await resource.handler(anonymous_call))
             if isinstance(response, Stream):
                 raise TypeError(f"{resource.path} cannot share a stream: declare it `instant`")
             return response if isinstance(response, RawResponse) else RawResponse(encode_json(response))

@@ -61,7 +61,7 @@ class ConnectionLimiter:
 
     def add(self, transport: asyncio.BaseTransport, connection: Connection) -> bool:
         """Register a new connection. Return False if there is no room for it."""
-        if not (self._has_room_for(connection.source) and self._has_room()):
+        if not (self._make_room_for(connection.source) and self._make_room()):
             self.rejected += 1
             return False
         self.connections[transport] = connection
@@ -69,11 +69,11 @@ class ConnectionLimiter:
             self._timer = connection.loop.call_later(SWEEP_INTERVAL, self._sweep)
         return True
 
-    def _has_room(self) -> bool:
+    def _make_room(self) -> bool:
         """Return whether there is room for a connection. If necessary, make room by aborting an idle one."""
         return len(self.connections) < self.max_connections or self._evict(self.connections.values())
 
-    def _has_room_for(self, source: bytes) -> bool:
+    def _make_room_for(self, source: bytes) -> bool:
         """Return whether a source may open another connection. If necessary, abort an idle one of that
         source.
 

@@ -60,8 +60,8 @@ class ResponseCache:
     def __init__(self, processor_time: Callable[[], float] = time.process_time) -> None:
         self._processor_time = processor_time
         self._entries: dict[Hashable, Entry] = {}
-        self._started = 0  # the number of the latest computation
-        self._forgiven = 0  # computations up to this number are not charged to their readers
+        self._last_number = 0  # the number of the latest computation
+        self._uncharged_up_to = 0  # computations up to this number are not charged to their readers
         self._sending = asyncio.Lock()
         self._lanes: dict[str, Lane] = {}
 
@@ -73,12 +73,12 @@ class ResponseCache:
         With `fresh`, an operator gets a response whose computation started after this call. Raises ApiError
         if the wait for the rate limit is too long, and whatever `compute` raises.
         """
-        after = self._started if fresh and caller.operates_node else 0
-        entry = self._find(key, after)
+        newer_than = self._last_number if fresh and caller.operates_node else 0
+        entry = self._find(key, newer_than)
         if entry is None:
             try:
                 async with asyncio.timeout(MAX_WAIT):
-                    entry = await self._start_in_turn(key, caller, compute, after)
+                    entry = await self._start_for_caller(key, caller, compute, newer_than)
             except TimeoutError:
                 raise over_limit(caller) from None
         # Unlike `await task`, this does not cancel the shared computation if this caller is cancelled.
@@ -97,27 +97,35 @@ class ResponseCache:
         """
         if caller.operates_node or caller.role is Role.NOBODY:
             return Account(caller, (), ())
-        own = self._lane(f"requests of {caller.name}", CALLER_SHARE, REQUESTS_RESERVE)
-        common = self._lane("requests", REQUESTS_SHARE, REQUESTS_RESERVE)
-        return Account(caller, waits_in=(own, common), charged=(own, common, *self._reader_lanes(caller)))
+        caller_lane = self._lane(f"requests of {caller.name}", CALLER_SHARE, REQUESTS_RESERVE)
+        shared_lane = self._lane("requests", REQUESTS_SHARE, REQUESTS_RESERVE)
+        return Account(
+            caller,
+            waits_in=(caller_lane, shared_lane),
+            charged=(caller_lane, shared_lane, *self._reader_lanes(caller)),
+        )
 
-    def clear(self, *, forgives: bool = False) -> None:
+    def clear(self, *, resets_limits: bool = False) -> None:
         """Discard all responses after a change. Those being computed still reach their callers.
 
-        `forgives` also cancels the pauses of all lanes, because readers were charged for responses that they
-        can no longer reuse. It is for changes by an operator of the node. A team's change must not set it, or
-        the team's token could cancel its own pause.
+        `resets_limits` also cancels the pauses of all lanes, because readers were charged for responses that
+        they can no longer reuse. It is for changes by an operator of the node. A team's change must not set
+        it, or the team's token could cancel its own pause.
         """
-        if forgives and self._entries:
-            self._forgiven = self._started
+        if resets_limits and self._entries:
+            self._uncharged_up_to = self._last_number
             for lane in self._lanes.values():
                 lane.forgive()
         self._entries.clear()
 
-    def _find(self, key: Hashable, after: int) -> Entry | None:
-        """Return the entry for `key`, unless it has expired or its number is not above `after`."""
+    def _find(self, key: Hashable, newer_than: int) -> Entry | None:
+        """Return the entry for `key`, unless it has expired or its number is not above `newer_than`."""
         entry = self._entries.get(key)
-        if entry is None or entry.number <= after or entry.expires_at <= asyncio.get_running_loop().time():
+        if (
+            entry is None
+            or entry.number <= newer_than
+            or entry.expires_at <= asyncio.get_running_loop().time()
+        ):
             return None
         return entry
 
@@ -129,35 +137,40 @@ class ResponseCache:
     def _reader_lanes(self, caller: Caller) -> tuple[Lane, Lane]:
         return self._lane("readers", READERS_SHARE), self._lane(f"reader {caller.name}", CALLER_SHARE)
 
-    async def _start_in_turn(self, key: Hashable, caller: Caller, compute: Compute, after: int) -> Entry:
+    async def _start_for_caller(
+        self, key: Hashable, caller: Caller, compute: Compute, newer_than: int
+    ) -> Entry:
         """Wait for credit in the caller's own lane, if it has one, and then start the computation."""
         if caller.operates_node:
-            return await self._start_next(self._lane("operators", 1.0), key, compute, after)
-        readers, own = self._reader_lanes(caller)
-        async with own.lock:
-            if self._find(key, after) is None:
-                await own.wait_for_credit()
-            # The computation waits in `readers`, and is charged to both `readers` and `own`.
-            return await self._start_next(readers, key, compute, after, readers, own)
+            return await self._start_in_lane(self._lane("operators", 1.0), key, compute, newer_than)
+        readers_lane, caller_lane = self._reader_lanes(caller)
+        async with caller_lane.lock:
+            if self._find(key, newer_than) is None:
+                await caller_lane.wait_for_credit()
+            # The computation waits in `readers_lane`, and is charged to both `readers_lane` and
+            # `caller_lane`.
+            return await self._start_in_lane(
+                readers_lane, key, compute, newer_than, readers_lane, caller_lane
+            )
 
-    async def _start_next(
-        self, lane: Lane, key: Hashable, compute: Compute, after: int, *charged: Lane
+    async def _start_in_lane(
+        self, lane: Lane, key: Hashable, compute: Compute, newer_than: int, *charged: Lane
     ) -> Entry:
         """Wait for credit in `lane`, and start the computation unless another request has started it."""
         async with lane.lock:
             # Look twice: another request may start the same computation while this one waits.
-            if self._find(key, after) is None:
+            if self._find(key, newer_than) is None:
                 await lane.wait_for_credit()
-            entry = self._find(key, after)
+            entry = self._find(key, newer_than)
             if entry is None:
-                self._started += 1
+                self._last_number += 1
                 task = asyncio.get_running_loop().create_task(
-                    self._compute(key, self._started, compute, charged)
+                    self._compute(key, self._last_number, compute, charged)
                 )
                 task.add_done_callback(retrieve_exception)
                 for busy in (lane, *charged):
                     busy.running = task
-                entry = Entry(self._started, task)
+                entry = Entry(self._last_number, task)
                 self._entries[key] = entry
             return entry
 
@@ -178,12 +191,12 @@ class ResponseCache:
                 lifetime = max(MIN_LIFETIME, cost / CALLER_SHARE)
             return response
         finally:
-            if number > self._forgiven:
+            if number > self._uncharged_up_to:
                 for lane in charged:
                     lane.charge(self._processor_time() - began)
-            self._keep(key, lifetime)
+            self._cache_for(key, lifetime)
 
-    def _keep(self, key: Hashable, seconds: float) -> None:
+    def _cache_for(self, key: Hashable, seconds: float) -> None:
         """Cache the response of the current task for `seconds`, unless the cache was cleared since it
         started.
         """

@@ -73,13 +73,15 @@ class TcpListener:
         self.condition = Condition()
         self._lock = asyncio.Lock()
         self._deferred = Deferred()  # postpones the listener until the kernel has random numbers for OpenSSL
-        self._configured: TokensFile | None = None  # the tokens file as the last start or reload found it
+        self._last_tokens_file: TokensFile | None = (
+            None  # the tokens file as the last start or reload found it
+        )
 
     async def find_new_mistakes(self, block: ControlApi) -> list[str]:
         """Return why an edit of the tokens would not take effect. A file that was just as broken at the last
         start or reload does not hold up other changes."""
         file = await inspect_tokens(block.tokens)
-        if not file.mistake or file == self._configured:
+        if not file.mistake or file == self._last_tokens_file:
             return []
         if file.is_missing and self.server is None:
             # Nothing listens yet, so no old token stays valid. The reload's own checks report a missing file.
@@ -91,13 +93,14 @@ class TcpListener:
         if block is None:
             await self.close()
         else:
-            self._configured = await inspect_tokens(block.tokens)
+            self._last_tokens_file = await inspect_tokens(block.tokens)
             await self._deferred.run(lambda: self._apply_with_retries(block))
 
     async def reread(self, block: ControlApi) -> None:
         """Read tokens and certificate again, after a refused reload.
 
-        `_configured` is not updated, so `find_new_mistakes` still reports a mistake in the tokens as new.
+        `_last_tokens_file` is not updated, so `find_new_mistakes` still reports a mistake in the tokens as
+        new.
         """
         await self._deferred.run(lambda: self._apply_with_retries(block))
 

@@ -47,36 +47,37 @@ class DesiredTable:
         self._expiry = expiry
         self._services: Sequence[ServiceState] = ()
         # For each index: the indexes of all virtual servers that share an IPVS service with this one.
-        self._sharing: tuple[tuple[int, ...], ...] = ()
+        self._sharers_by_index: tuple[tuple[int, ...], ...] = ()
         # The indexes of the virtual servers by the addresses of their real servers. This is a cache, and
-        # `_indexed` has the virtual servers from which it was built.
-        self._by_server: dict[bytes, list[int]] = {}
-        self._indexed: Sequence[VirtualServer] = ()
+        # `_indexed_blocks` has the virtual servers from which it was built.
+        self._indexes_by_address: dict[bytes, list[int]] = {}
+        self._indexed_blocks: Sequence[VirtualServer] = ()
 
     def configure(self, services: Sequence[ServiceState], fwmarks: FwmarkAllocation) -> None:
         """Compute the table from `services` from now on. They are in the order of the running configuration.
 
         Pass the same list object as before only if the virtual servers still have the same IPVS services:
-        `_sharing` is not computed again then.
+        `_sharers_by_index` is not computed again then.
         """
         if services is not self._services or fwmarks is not self.fwmarks:
-            self._sharing = sharing(self._running.config, fwmarks)
+            self._sharers_by_index = sharing(self._running.config, fwmarks)
         self._services = services
         self.fwmarks = fwmarks
 
-    async def allocate_fwmarks(self, config: Config, known: Table) -> FwmarkAllocation:
-        """Return the firewall marks for the groups of `config`. `known` is the table that the kernel has.
+    async def allocate_fwmarks(self, config: Config, kernel_table: Table) -> FwmarkAllocation:
+        """Return the firewall marks for the groups of `config`. `kernel_table` is the table that the kernel
+        has.
 
         The work runs in a thread, because a group can have 10,000 lines.
         """
         settings = config.global_defs
         if not self._dataplane.supports_fwmarks or settings.nftables_ipvs is None:
             return self.fwmarks
-        return await asyncio.to_thread(allocate, config, self.fwmarks, dict(known))
+        return await asyncio.to_thread(allocate, config, self.fwmarks, dict(kernel_table))
 
     def sharing_with(self, indexes: Iterable[int]) -> list[int]:
         """Return these virtual servers, and those that share an IPVS service with them."""
-        return sorted({other for index in indexes for other in self._sharing[index]})
+        return sorted({other for index in indexes for other in self._sharers_by_index[index]})
 
     def batches(self, indexes: Iterable[int] | None) -> Iterator[Table]:
         """Yield the IPVS services of these virtual servers, or of all (None).
@@ -90,8 +91,8 @@ class DesiredTable:
         for index in indexes:
             if index in done:
                 continue
-            done.update(self._sharing[index])
-            batch += self._sharing[index]
+            done.update(self._sharers_by_index[index])
+            batch += self._sharers_by_index[index]
             if len(batch) >= BATCH_SIZE:
                 yield self._compute(batch, withheld)
                 batch = []
@@ -114,8 +115,8 @@ class DesiredTable:
         This has side effects: it updates two flags of the service, reports a pool that overrides have
         emptied, and sets the sysctls that must be on before the table changes (`flow_expiry`).
         """
-        own = slots(service.vs, self._running.config, self.fwmarks) if withheld else ()
-        service.closed = any(slot.service.key in withheld for slot in own)
+        vs_slots = slots(service.vs, self._running.config, self.fwmarks) if withheld else ()
+        service.closed = any(slot.service.key in withheld for slot in vs_slots)
         service.removes_idle = removes_idle_servers(service.vs, self._dataplane.name)
         decision = decide(service)
         self._overrides.report_empty_pool(service)
@@ -134,27 +135,29 @@ class DesiredTable:
 
     def with_servers(self, addresses: Iterable[Address]) -> list[int]:
         """Return the indexes of the virtual servers that have a real server with one of these addresses."""
-        if self._indexed is not self._running.config.virtual_servers:
+        if self._indexed_blocks is not self._running.config.virtual_servers:
             self._index_servers()
-        return sorted({index for address in addresses for index in self._by_server.get(address.packed, ())})
+        return sorted(
+            {index for address in addresses for index in self._indexes_by_address.get(address.packed, ())}
+        )
 
     def _index_servers(self) -> None:
-        """Update `_by_server` for the virtual servers that have changed."""
+        """Update `_indexes_by_address` for the virtual servers that have changed."""
         # Before the start `_services` is empty. The slice then keeps `find` from getting an index without a
         # service.
         blocks = self._running.config.virtual_servers[: len(self._services)]
-        if len(blocks) != len(self._indexed):
-            self._by_server = {}
-            self._indexed = ()
-        for index, (old, new) in enumerate(zip_longest(self._indexed, blocks)):
+        if len(blocks) != len(self._indexed_blocks):
+            self._indexes_by_address = {}
+            self._indexed_blocks = ()
+        for index, (old, new) in enumerate(zip_longest(self._indexed_blocks, blocks)):
             if old is new:
                 continue
             former_servers = old.real_servers if old else ()
             for rs in former_servers:
                 address = rs.endpoint.address.packed
-                self._by_server[address].remove(index)
-                if not self._by_server[address]:
-                    del self._by_server[address]
+                self._indexes_by_address[address].remove(index)
+                if not self._indexes_by_address[address]:
+                    del self._indexes_by_address[address]
             for rs in new.real_servers:
-                self._by_server.setdefault(rs.endpoint.address.packed, []).append(index)
-        self._indexed = blocks
+                self._indexes_by_address.setdefault(rs.endpoint.address.packed, []).append(index)
+        self._indexed_blocks = blocks

@@ -65,8 +65,8 @@ def expires_at_removal() -> bool:
 class FlowExpiry(Component):
     """The component that turns the two switches on and off. `dataplane` is the name of the dataplane.
 
-    `before_change` records what each service needs, `_wanted` derives the switches from that, and `_update`
-    sets them.
+    `before_change` records what each service needs, `_needed_sysctls` derives the switches from that, and
+    `_set_sysctls` sets them.
     """
 
     name: ClassVar[str] = "flow expiry"
@@ -79,52 +79,58 @@ class FlowExpiry(Component):
         self._moves_flows = False  # `lvs_move_flows`, which keeps both switches on
         self._is_configured = False  # False until the first table of this process has been written
 
-        # What the services need. `_removed` has the servers whose connections are to end.
-        self._removed: dict[ServiceState, set[Endpoint]] = {}
+        # What the services need. `_servers_to_disconnect` has the servers whose connections are to end.
+        self._servers_to_disconnect: dict[ServiceState, set[Endpoint]] = {}
         # These three sets contain only services with persistence.
-        self._persistent: set[ServiceState] = set()  # with a server that is drained or on standby
+        self._ending_persistence: set[ServiceState] = set()  # with a server that is drained or on standby
         self._ejecting: set[ServiceState] = set()  # with an ejected server
-        self._keeping: set[ServiceState] = set()  # with a server that must keep its clients at weight 0
+        self._keeping_persistence: set[ServiceState] = (
+            set()
+        )  # with a server that must keep its clients at weight 0
 
         # The services without `redispatch`, which its switch affects too, as they were last logged.
-        self._bystanders: list[str] = []
+        self._logged_side_effects: list[str] = []
 
         # The work in progress.
-        self._is_removing = False  # the writer is removing a server or a service
-        self._is_ending = False  # connections are to end after the change that is under way
+        self._is_writer_removing = False  # the writer is removing a server or a service
+        self._is_expiry_pending = False  # connections are to end after the change that is under way
         # The servers whose connections are to end, but which were out of the table already.
-        self._absent: list[tuple[ServiceKey, Destination]] = []
-        self._rescheduling: asyncio.TimerHandle | None = None  # ends the effect of `reschedule_syns`
-        self._task: asyncio.Task[None] | None = None  # `_end_connections`; the switch is on while it runs
+        self._already_removed: list[tuple[ServiceKey, Destination]] = []
+        self._reschedule_timer: asyncio.TimerHandle | None = None  # ends the effect of `reschedule_syns`
+        self._expiry_task: asyncio.Task[None] | None = (
+            None  # `_end_connections`; the switch is on while it runs
+        )
 
     async def prepare(self, config: Config) -> None:
         self._switches.namespace = config.global_defs.net_namespace_ipvs
         self._moves_flows = config.global_defs.lvs_move_flows
         if self._moves_flows:
-            self._update()
+            self._set_sysctls()
 
     async def configure(self, config: Config) -> None:
         present = self._balancer.index
-        self._removed = {service: servers for service, servers in self._removed.items() if service in present}
-        for services in (self._persistent, self._ejecting, self._keeping):
+        self._servers_to_disconnect = {
+            service: servers for service, servers in self._servers_to_disconnect.items() if service in present
+        }
+        for services in (self._ending_persistence, self._ejecting, self._keeping_persistence):
             services.intersection_update(present)
-        self._name_bystanders(config)
+        self._log_side_effects(config)
         self._is_configured = True
-        self._update()
+        self._set_sysctls()
 
     async def close(self, *, keep_table: bool) -> None:
-        if self._task is not None:
-            await cancel_and_wait([self._task])
-        if self._rescheduling is not None:
-            self._rescheduling.cancel()
-        self._task = None
-        self._rescheduling = None
+        if self._expiry_task is not None:
+            await cancel_and_wait([self._expiry_task])
+        if self._reschedule_timer is not None:
+            self._reschedule_timer.cancel()
+        self._expiry_task = None
+        self._reschedule_timer = None
         if not keep_table:
             self._moves_flows = False
-            self._removed = {}
-            self._persistent = set()
+            self._servers_to_disconnect = {}
+            self._ending_persistence = set()
             self._ejecting = set()
-        self._update()
+        self._set_sysctls()
 
     def problems(self) -> Iterator[Problem]:
         for name, error in self._errors.items():
@@ -132,33 +138,40 @@ class FlowExpiry(Component):
             evidence = f"cannot set {setting}: {error}"
             remedy = f"sysctl -w {setting}=1, then reload"
             yield Problem("flows_not_moved", EFFECTS[name], evidence=evidence, remedy=remedy)
-        if self._ejecting and self._keeping and EXPIRE_TEMPLATES not in self._wanted():
+        if self._ejecting and self._keeping_persistence and EXPIRE_TEMPLATES not in self._needed_sysctls():
             ejecting = min(vs_name(service.vs) for service in self._ejecting)
-            keeping = min(vs_name(service.vs) for service in self._keeping)
+            keeping = min(vs_name(service.vs) for service in self._keeping_persistence)
             what = "persistent clients stay with a server that has failed"
             evidence = f"IPVS would also move those of a server with weight 0 in {keeping}"
             yield Problem("flows_not_moved", what, ejecting, evidence, "drain or remove that server")
 
-    def _name_bystanders(self, config: Config) -> None:
+    def _log_side_effects(self, config: Config) -> None:
         """Log which services without `redispatch` are affected by its switch, whenever that list changes."""
         blocks = config.virtual_servers if self._is_active and not self._moves_flows else ()
         is_used = any(vs.redispatch for vs in blocks)
         names = [vs_name(vs) for vs in blocks if is_used and not vs.redispatch]
-        if names and names != self._bystanders:
+        if names and names != self._logged_side_effects:
             more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
             log.info(
                 f"redispatch sets net.ipv4.vs.{EXPIRE_CONNECTIONS} for about 2 s after an ejection. A "
                 f"connection that sends to a removed server meanwhile ends, also in "
                 f"{', '.join(names[:MAX_NAMED])}{more}"
             )
-        self._bystanders = names
+        self._logged_side_effects = names
 
     def blocker(self, service: ServiceState) -> str:
         """Return why a drained server of the service may have clients that no counter shows, or ""."""
-        for name, services in ((EXPIRE_CONNECTIONS, self._removed), (EXPIRE_TEMPLATES, self._persistent)):
+        for name, services in (
+            (EXPIRE_CONNECTIONS, self._servers_to_disconnect),
+            (EXPIRE_TEMPLATES, self._ending_persistence),
+        ):
             if name in self._errors and service in services:
                 return f"cannot set net.ipv4.vs.{name}: {self._errors[name]}"
-        return "its flows are being moved" if self._task is not None and service in self._removed else ""
+        return (
+            "its flows are being moved"
+            if self._expiry_task is not None and service in self._servers_to_disconnect
+            else ""
+        )
 
     def reschedule_syns(self, waited: float) -> None:
         """Let IPVS choose another server for a repeated SYN whose server has weight 0.
@@ -168,34 +181,34 @@ class FlowExpiry(Component):
         """
 
         def end() -> None:
-            self._rescheduling = None
-            self._update()
+            self._reschedule_timer = None
+            self._set_sysctls()
 
         loop = asyncio.get_running_loop()
         until = loop.time() + min(waited + RESCHEDULE_TIME, MAX_RESCHEDULE_TIME)
-        if self._rescheduling is not None:
-            until = max(until, self._rescheduling.when())
-            self._rescheduling.cancel()
-        self._rescheduling = loop.call_at(until, end)
-        self._update()
+        if self._reschedule_timer is not None:
+            until = max(until, self._reschedule_timer.when())
+            self._reschedule_timer.cancel()
+        self._reschedule_timer = loop.call_at(until, end)
+        self._set_sysctls()
 
     @contextlib.contextmanager
-    def sparing(self, steps: Sequence[Step]) -> Iterator[None]:
+    def around_write(self, steps: Sequence[Step]) -> Iterator[None]:
         """Suspend `reschedule_syns` while the writer applies steps that remove a server or a service.
 
         With the switch on, the removal would also end the connections of every other server that is out of
         the table.
         """
-        self._is_removing = any(isinstance(step, DeleteDestination | DeleteService) for step in steps)
-        if self._is_removing and self._rescheduling:
-            self._switches.require(self._wanted())
+        self._is_writer_removing = any(isinstance(step, DeleteDestination | DeleteService) for step in steps)
+        if self._is_writer_removing and self._reschedule_timer:
+            self._switches.require(self._needed_sysctls())
         try:
             yield
         finally:
-            was_removing = self._is_removing
-            self._is_removing = False
-            if was_removing and self._rescheduling:
-                self._update()
+            was_removing = self._is_writer_removing
+            self._is_writer_removing = False
+            if was_removing and self._reschedule_timer:
+                self._set_sysctls()
 
     def removal_ends_connections(self) -> bool:
         """Return whether `expire_nodest_conn` is on, whether this daemon or the operator has set it."""
@@ -207,36 +220,41 @@ class FlowExpiry(Component):
         is_affected = decision.ends_persistence or service.vs.persistence_timeout
         is_affected = is_affected or any(
             service in services
-            for services in (self._removed, self._persistent, self._ejecting, self._keeping)
+            for services in (
+                self._servers_to_disconnect,
+                self._ending_persistence,
+                self._ejecting,
+                self._keeping_persistence,
+            )
         )
         if not self._is_active or not (is_affected or self._balancer.overrides.overrides.by_key):
             return
-        before = self._wanted()
-        known = self._removed.pop(service, set())
+        before = self._needed_sysctls()
+        known = self._servers_to_disconnect.pop(service, set())
         removed = {server.rs.endpoint for server in service.servers if loses_clients(service, server)}
         if removed:
-            self._removed[service] = removed
+            self._servers_to_disconnect[service] = removed
         for rs in service.vs.real_servers:
             if rs.endpoint in removed and rs.endpoint not in known:
-                self._note_removal(service.vs, rs)
+                self._schedule_expiry(service.vs, rs)
         for services, applies in (
-            (self._persistent, decision.ends_persistence),
+            (self._ending_persistence, decision.ends_persistence),
             (self._ejecting, decision.ejects),
-            (self._keeping, decision.keeps_persistence),
+            (self._keeping_persistence, decision.keeps_persistence),
         ):
             services.discard(service)
             if service.vs.persistence_timeout and applies:
                 services.add(service)
-        if self._is_ending and self._task is None:
-            self._task = start_loop(self._end_connections, self.name)
-        if self._wanted() != before:
-            self._update()
+        if self._is_expiry_pending and self._expiry_task is None:
+            self._expiry_task = start_loop(self._end_connections, self.name)
+        if self._needed_sysctls() != before:
+            self._set_sysctls()
 
-    def _note_removal(self, vs: VirtualServer, rs: RealServer) -> None:
+    def _schedule_expiry(self, vs: VirtualServer, rs: RealServer) -> None:
         """Plan the end of a server's connections.
 
-        A server that is already out of the table is noted in `_absent`, for `_remove_again`. At the start
-        that is skipped, because the previous process has removed the server.
+        A server that is already out of the table is noted in `_already_removed`, for `_remove_again`. At the
+        start that is skipped, because the previous process has removed the server.
         """
         balancer = self._balancer
         for slot in slots(vs, balancer.running.config, balancer.desired.fwmarks):
@@ -245,9 +263,9 @@ class FlowExpiry(Component):
             if entry is None or endpoint is None:
                 continue
             is_present = endpoint in entry.destinations
-            self._is_ending |= is_present or self._is_configured
+            self._is_expiry_pending |= is_present or self._is_configured
             if not is_present and self._is_configured:
-                self._absent.append(
+                self._already_removed.append(
                     (slot.service.key, Destination(endpoint, rs.forwarding, 0, tunnel=rs.tunnel))
                 )
 
@@ -256,16 +274,16 @@ class FlowExpiry(Component):
         switch.
         """
         writer = self._balancer.writer
-        while self._is_ending:
+        while self._is_expiry_pending:
             async with writer.paused():  # which waits for the change that is under way
-                absent = self._absent
-                self._absent = []
-                self._is_ending = False
+                absent = self._already_removed
+                self._already_removed = []
+                self._is_expiry_pending = False
                 with log.guard(self.name):
                     await self._remove_again(absent)
             await asyncio.sleep(EXPIRY_TIME)
-        self._task = None
-        self._update()
+        self._expiry_task = None
+        self._set_sysctls()
 
     async def _remove_again(self, absent: list[tuple[ServiceKey, Destination]]) -> None:
         """Add one of the absent servers to the table, and remove it again.
@@ -291,21 +309,23 @@ class FlowExpiry(Component):
                     )
                 return
 
-    def _wanted(self) -> set[str]:
+    def _needed_sysctls(self) -> set[str]:
         """Return the switches that have to be on now."""
-        reschedules = self._rescheduling and not self._is_removing
-        ends_connections = self._task or reschedules or (self._removed and not expires_at_removal())
+        reschedules = self._reschedule_timer and not self._is_writer_removing
+        ends_connections = (
+            self._expiry_task or reschedules or (self._servers_to_disconnect and not expires_at_removal())
+        )
         # An ejection alone does not get the switch if that would also move the clients of a server that must
         # keep them. `problems` reports that conflict.
-        ends_templates = self._persistent or (self._ejecting and not self._keeping)
+        ends_templates = self._ending_persistence or (self._ejecting and not self._keeping_persistence)
         needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: ends_templates}
         return {name for name, is_needed in needs.items() if is_needed or self._moves_flows}
 
-    def _update(self) -> None:
+    def _set_sysctls(self) -> None:
         if not self._is_active:
             return
-        wanted = self._wanted()
-        if self._removed and EXPIRE_CONNECTIONS in self._errors:
+        wanted = self._needed_sysctls()
+        if self._servers_to_disconnect and EXPIRE_CONNECTIONS in self._errors:
             # The switch could not be set, so the connections still exist. Retry.
             wanted.add(EXPIRE_CONNECTIONS)
         self._switches.require(wanted)

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from keepalive_py.health.events import Event
-from keepalive_py.health.membership import is_moving, tick
+from keepalive_py.health.membership import needs_ticks, tick
 from keepalive_py.health.service_state import ServiceState
 
 __all__ = ["GuardClock"]
@@ -36,7 +36,7 @@ class GuardClock:
 
     def watch(self, services: Iterable[ServiceState]) -> None:
         """Watch those of `services` that time will change."""
-        self.moving.update(service for service in services if is_moving(service))
+        self.moving.update(service for service in services if needs_ticks(service))
         if self.moving and self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(TICK_INTERVAL, self._tick)
 

@@ -64,7 +64,7 @@ class HaSuspend(Component):
         """Suspend and resume checks: this host now has the addresses `present`."""
         balancer = self._balancer
         for address in sorted(present ^ balancer.present, key=str):
-            if self._decides(address):
+            if self._is_watched(address):
                 log.info(event_messages.address_line(address, added=address in present), address=str(address))
         balancer.present = present
         before = [service.suspended for service in balancer.services]
@@ -73,7 +73,7 @@ class HaSuspend(Component):
             if service.suspended != was_suspended:
                 balancer.probes.suspend(service)
 
-    def _decides(self, address: Address) -> bool:
+    def _is_watched(self, address: Address) -> bool:
         """Return whether a virtual server with ha_suspend has this address."""
         # Ask whether the service would be checked if the host had only this address.
         alone = frozenset((address,))

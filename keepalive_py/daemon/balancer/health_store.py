@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
-from keepalive_py.health.saved_state import Due, SavedState, remembered
+from keepalive_py.health.saved_state import Due, SavedState, encode_service
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.system import log
@@ -156,12 +156,14 @@ class HealthStore:
         wall = time.time()
         changed = [service for service in services if service in dirty]
         for service in changed:
-            self._encoded[service] = ENCODER.encode(remembered(service, now, wall, self._next_run)).encode()
+            self._encoded[service] = ENCODER.encode(
+                encode_service(service, now, wall, self._next_run)
+            ).encode()
             # If other tasks have run in between, the times are stale.
             if await time_slice.checkpoint():
                 now = self._clock()
                 wall = time.time()
-        # A removed service leaves a surplus entry in the cache.
+        # A removed service leaves a stale entry in the cache.
         if len(self._encoded) != len(services):
             present = set(services)
             self._encoded = {service: text for service, text in self._encoded.items() if service in present}

@@ -108,11 +108,11 @@ class LoadBalancer:
         self.index: dict[ServiceState, int] = {}  # the position of each service in `services`
         self.present: frozenset[Address] = frozenset()  # addresses of this host, for ha_suspend
 
-        # The event log is shared with other parts. It gets `name_of`, whose cache is `_names`.
+        # The event log is shared with other parts. It gets `name_of`, whose cache is `_names_by_spelling`.
         self.event_log = event_log or EventLog()
         self.event_log.name_of = self.name_of
-        self._names: dict[str, str] = {}
-        self._names_from: Config | None = None
+        self._names_by_spelling: dict[str, str] = {}
+        self._names_cached_for: Config | None = None
 
         # The checks. Their results are collected in `_batch`, and handled together when the engine ends a
         # round.
@@ -134,7 +134,7 @@ class LoadBalancer:
         # write.
         if dataplane.name == IPVS:
             self.writer.mirror.reorder = self.order.steps
-            self.writer.mirror.around = self.flow_expiry.sparing
+            self.writer.mirror.around = self.flow_expiry.around_write
         self.table_task = TableTask(self.writer)
 
         # The timer of slow starts and damping, and what is saved for a restart.
@@ -227,16 +227,18 @@ class LoadBalancer:
         Virtual servers that did not change stay as they are. The others move to the new configuration in
         batches, so that probes go on; the table waits until all have moved."""
         event_driven: list[CheckerState] = []
-        move = self._mover(find_twins(self.services, config), event_driven, is_pool_change=is_pool_change)
+        move = self._health_migrator(
+            find_twins(self.services, config), event_driven, is_pool_change=is_pool_change
+        )
         async with self.writer.paused():
             had_overrides = bool(self.overrides.overrides.by_key)
-            kept = find_unchanged(self.services, config.virtual_servers)
-            before = [service for service in self.services if service not in kept]
-            names = {vs_name(service.vs) for service in before}
-            checkers = [checker for service in before for checker in service.checkers()]
-            services = await move_services(config, before, kept, move)
+            unchanged = find_unchanged(self.services, config.virtual_servers)
+            outdated = [service for service in self.services if service not in unchanged]
+            old_names = {vs_name(service.vs) for service in outdated}
+            old_checkers = [checker for service in outdated for checker in service.checkers()]
+            services = await move_services(config, outdated, unchanged, move)
             fwmarks = await self.desired.allocate_fwmarks(config, self.writer.mirror.present)
-            changed = [service for service in services if service not in kept]
+            changed = [service for service in services if service not in unchanged]
             # If the IPVS services stay the same, only the changed ones need to be written. The old list
             # object is then kept, which tells `DesiredTable.configure` so.
             has_same_keys = services == self.services and keeps_keys(self.running.config, config, changed)
@@ -245,12 +247,12 @@ class LoadBalancer:
             self.activate(self.services if has_same_keys else services, fwmarks)
         # Overrides may have been set or ended while the services moved, so assign them again.
         if had_overrides or self.overrides.overrides.by_key:
-            self._follow_overrides(changed)
-        self.probes.forget_removed(checkers)
-        self.event_log.forget(removed_servers(self.event_log.changes, names, changed))
+            self._apply_overrides(changed)
+        self.probes.forget_removed(old_checkers)
+        self.event_log.forget(removed_servers(self.event_log.changes, old_names, changed))
         await self.event_checks.follow(event_driven, config)
         self.health_store.mark_dirty(changed)
-        self.guards.forget(before)
+        self.guards.forget(outdated)
         self.guards.watch(changed)
         if has_same_keys:
             for service in changed:
@@ -265,10 +267,10 @@ class LoadBalancer:
         Returns when the table has been updated, or the dataplane has refused the change.
         """
         changed = [self.services[index] for index in change.indexes]
-        checkers = [checker for service in changed for checker in service.checkers()]
+        old_checkers = [checker for service in changed for checker in service.checkers()]
         related = [self.services[index] for index in self.desired.sharing_with(change.indexes)]
         event_driven: list[CheckerState] = []
-        move = self._mover(find_twins(related, change.after), event_driven, is_pool_change=True)
+        move = self._health_migrator(find_twins(related, change.after), event_driven, is_pool_change=True)
         async with self.writer.paused():
             had_overrides = bool(self.overrides.overrides.by_key)
             await move_services(change.after, changed, {}, move)
@@ -276,8 +278,8 @@ class LoadBalancer:
             for index in change.indexes:
                 self.writer.mark_dirty(index)
         if had_overrides or self.overrides.overrides.by_key:
-            self._follow_overrides(changed)
-        self.probes.forget_removed(checkers)
+            self._apply_overrides(changed)
+        self.probes.forget_removed(old_checkers)
         names = {vs_name(service.vs) for service in changed}
         self.event_log.forget(removed_servers(self.event_log.changes, names, related))
         if event_driven or self.event_checks.has_removed():
@@ -286,7 +288,7 @@ class LoadBalancer:
         self.guards.watch(changed)
         await self.writer.wait_written()
 
-    def _mover(
+    def _health_migrator(
         self, twins: Twins, event_driven: list[CheckerState], *, is_pool_change: bool
     ) -> Callable[[list[ServiceState], Config], list[ServiceState]]:
         """Return the callback for `move_services`, which carries health over to a part of the new
@@ -412,9 +414,9 @@ class LoadBalancer:
                 self.engine.repeat(subscription, has_failed=not checker.up)
 
     def on_override(self, overrides: Iterable[Override]) -> None:
-        self._follow_overrides([self.services[index] for index in self.desired.find(overrides)])
+        self._apply_overrides([self.services[index] for index in self.desired.find(overrides)])
 
-    def _follow_overrides(self, services: Sequence[ServiceState]) -> None:
+    def _apply_overrides(self, services: Sequence[ServiceState]) -> None:
         events: list[Event] = []
         for service in services:
             self.overrides.assign(service)
@@ -424,10 +426,10 @@ class LoadBalancer:
 
     def name_of(self, spelling: str) -> str | None:
         """Return the `name` of a virtual server, given the text that the log or the table uses for it."""
-        if self._names_from is not self.running.written:
-            self._names = names_by_spelling(self.running.written, self.desired.fwmarks)
-            self._names_from = self.running.written
-        return self._names.get(spelling)
+        if self._names_cached_for is not self.running.written:
+            self._names_by_spelling = names_by_spelling(self.running.written, self.desired.fwmarks)
+            self._names_cached_for = self.running.written
+        return self._names_by_spelling.get(spelling)
 
     def select(
         self, service: str = "", server: str = "", state: str = "", names: frozenset[str] | None = None

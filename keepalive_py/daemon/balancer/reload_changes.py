@@ -28,10 +28,10 @@ def find_unchanged(
     service with `ha_suspend` never counts as unchanged, because its state also depends on the addresses of
     this host.
     """
-    known = {id(service.vs): service for service in services if not service.vs.ha_suspend}
+    by_block_id = {id(service.vs): service for service in services if not service.vs.ha_suspend}
     unchanged = {}
     for index, vs in enumerate(virtual_servers):
-        service = known.get(id(vs))
+        service = by_block_id.get(id(vs))
         if service is not None:
             unchanged[service] = index
     return unchanged
@@ -52,26 +52,26 @@ def keeps_keys(previous: Config, config: Config, changed: Iterable[ServiceState]
 
 async def move_services(
     config: Config,
-    before: Sequence[ServiceState],
-    kept: Mapping[ServiceState, int],
+    outdated: Sequence[ServiceState],
+    unchanged: Mapping[ServiceState, int],
     move: Callable[[list[ServiceState], Config], list[ServiceState]],
 ) -> list[ServiceState]:
     """Return the services of `config`, in its order.
 
-    `kept` has the unchanged services with their new indexes, and `before` has the other old services. `move`
-    gets a batch of old services and a configuration with only their successors, and returns the new services.
-    Probes run between the batches.
+    `unchanged` has the unchanged services with their new indexes, and `outdated` has the other old services.
+    `move` gets a batch of old services and a configuration with only their successors, and returns the new
+    services. Probes run between the batches.
     """
-    moved = {index: service for service, index in kept.items()}
-    changed = [index for index in range(len(config.virtual_servers)) if index not in moved]
+    by_index = {index: service for service, index in unchanged.items()}
+    changed = [index for index in range(len(config.virtual_servers)) if index not in by_index]
     time_slice = TimeSlice()
-    for old, positions in reload_batches(before, [config.virtual_servers[index] for index in changed]):
+    for old, positions in reload_batches(outdated, [config.virtual_servers[index] for index in changed]):
         indexes = [changed[position] for position in positions]
         part = tuple(config.virtual_servers[index] for index in indexes)
         services = move(old, dataclasses.replace(config, virtual_servers=part))
-        moved.update(zip(indexes, services, strict=True))
+        by_index.update(zip(indexes, services, strict=True))
         await time_slice.checkpoint()
-    return [moved[index] for index in range(len(moved))]
+    return [by_index[index] for index in range(len(by_index))]
 
 
 def reload_batches(
@@ -83,23 +83,23 @@ def reload_batches(
     new virtual servers with the same `identity` are always in one batch, so that the health can be carried
     over.
     """
-    known: dict[Hashable, list[ServiceState]] = {}
+    old_by_identity: dict[Hashable, list[ServiceState]] = {}
     for service in old:
-        known.setdefault(identity(service.vs), []).append(service)
-    indexes: dict[Hashable, list[int]] = {}
+        old_by_identity.setdefault(identity(service.vs), []).append(service)
+    new_by_identity: dict[Hashable, list[int]] = {}
     for index, vs in enumerate(new):
-        indexes.setdefault(identity(vs), []).append(index)
+        new_by_identity.setdefault(identity(vs), []).append(index)
     removed: list[ServiceState] = []
-    for key, services in known.items():
-        if key not in indexes:
+    for key, services in old_by_identity.items():
+        if key not in new_by_identity:
             removed += services
     yield removed, []
 
     batch_services: list[ServiceState] = []
     batch_indexes: list[int] = []
-    for key, same in indexes.items():
-        batch_services += known.get(key, ())
-        batch_indexes += same
+    for key, its_indexes in new_by_identity.items():
+        batch_services += old_by_identity.get(key, ())
+        batch_indexes += its_indexes
         if len(batch_indexes) >= size:
             yield batch_services, batch_indexes
             batch_services = []

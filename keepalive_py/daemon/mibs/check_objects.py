@@ -121,7 +121,7 @@ def _counter(kind: Type, name: str, shift: int = 0, mask: int = -1) -> tuple[Typ
     return kind, lambda row: None if row.counters is None else row.counters.get(name, 0) >> shift & mask
 
 
-def _counters(first_column: int, first_64_bit_column: int) -> Columns[Any]:
+def _counter_columns(first_column: int, first_64_bit_column: int) -> Columns[Any]:
     """Return the two runs of counter columns that virtual servers and real servers both have."""
     first_run = [
         *(_counter(Type.COUNTER32, name) for name in ("packets_in", "packets_out")),
@@ -135,7 +135,7 @@ def _counters(first_column: int, first_64_bit_column: int) -> Columns[Any]:
     return dict(enumerate(first_run, first_column)) | dict(enumerate(second_run, first_64_bit_column))
 
 
-def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
+def _tunnel_columns(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
     """Return the columns of a tunnel's type, port and checksum. `config` gets the settings from a row."""
 
     def read(value: Callable[[Any], Content]) -> Callable[[Any], Content]:
@@ -149,7 +149,7 @@ def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
     }
 
 
-def _real(value: Callable[[ServerState], Content]) -> Callable[[Server], Content]:
+def _from_server_state(value: Callable[[ServerState], Content]) -> Callable[[Server], Content]:
     """Return a reader that applies `value` to a real server's state, and gives None for the sorry server."""
     return lambda row: None if row.state is None else value(row.state)
 
@@ -170,14 +170,14 @@ def _member_type(member: GroupMember) -> int:
     return 3  # range
 
 
-def _check(name: str, scale: int = 1) -> Callable[[Server], Content]:
+def _check_setting(name: str, scale: int = 1) -> Callable[[Server], Content]:
     """Return a reader for a setting of the server's first check, times `scale`."""
 
     def read(state: ServerState) -> Content:
         value = getattr(state.rs.checks[0], name, None) if state.rs.checks else None
         return None if value is None else int(round(value * scale, 3))
 
-    return _real(read)
+    return _from_server_state(read)
 
 
 def _command(script: Script | None) -> str | None:
@@ -216,7 +216,7 @@ SERVICES: Final[Columns[Service]] = {
     25: (STRING, lambda row: _command(row.vs.quorum_down)),
     26: (GAUGE, lambda row: row.vs.hysteresis),
     27: _counter(GAUGE, "connections", mask=UINT32),
-    **_counters(28, 38),
+    **_counter_columns(28, 38),
     37: (INTEGER, lambda row: row.has_flag("ONE_PACKET")),
     51: (GAUGE, lambda row: (row.vs.persistence_netmask or 128) if row.vs.family is Family.INET6 else None),
     52: (INTEGER, lambda _: truth(False)),  # `hashed` has no effect
@@ -235,7 +235,7 @@ SERVICES: Final[Columns[Service]] = {
     65: (GAUGE, lambda row: row.default("delay_before_retry", 0, 10**6)),
     66: (GAUGE, lambda row: row.default("warmup", 0, 10**6)),
     67: (GAUGE, lambda row: row.default("connect_timeout", 5, 10**6)),
-    **_tunnel(68, lambda row: row.vs),
+    **_tunnel_columns(68, lambda row: row.vs),
     71: (STRING, lambda row: row.vs.snmp_name),
 }
 SERVERS: Final[Columns[Server]] = {
@@ -243,33 +243,33 @@ SERVERS: Final[Columns[Server]] = {
     3: (INTEGER, lambda row: address_type(row.config.endpoint.address)),
     4: (STRING, lambda row: row.config.endpoint.address),
     5: (GAUGE, lambda row: row.config.endpoint.port),
-    6: (INTEGER, _real(lambda state: truth(state.alive))),
+    6: (INTEGER, _from_server_state(lambda state: truth(state.alive))),
     WEIGHT: (INTEGER, Server.weight),
-    8: (GAUGE, _real(lambda state: state.rs.uthreshold or None)),
-    9: (GAUGE, _real(lambda state: state.rs.lthreshold or None)),
-    10: (INTEGER, _real(lambda state: truth(not state.rs.inhibit_on_failure))),
-    11: (STRING, _real(lambda state: _command(state.rs.notify_up))),
-    12: (STRING, _real(lambda state: _command(state.rs.notify_down))),
-    13: (GAUGE, _real(lambda state: state.failed)),
+    8: (GAUGE, _from_server_state(lambda state: state.rs.uthreshold or None)),
+    9: (GAUGE, _from_server_state(lambda state: state.rs.lthreshold or None)),
+    10: (INTEGER, _from_server_state(lambda state: truth(not state.rs.inhibit_on_failure))),
+    11: (STRING, _from_server_state(lambda state: _command(state.rs.notify_up))),
+    12: (STRING, _from_server_state(lambda state: _command(state.rs.notify_down))),
+    13: (GAUGE, _from_server_state(lambda state: state.failed)),
     14: _counter(GAUGE, "connections", mask=UINT32),
     15: _counter(GAUGE, "active_connections"),
     16: _counter(GAUGE, "inactive_connections"),
     17: _counter(GAUGE, "persistent_connections"),
-    **_counters(18, 27),
+    **_counter_columns(18, 27),
     40: (INTEGER, lambda row: METHODS[row.config.forwarding.name]),
-    41: (STRING, _real(lambda state: state.rs.virtualhost)),
-    42: (INTEGER, _real(lambda state: truth(state.rs.alpha))),
-    43: (GAUGE, _check("retry")),
-    44: (GAUGE, _check("delay_before_retry")),
-    45: (GAUGE, _check("warmup")),
-    46: (GAUGE, _check("delay_loop")),
-    47: (INTEGER, _real(lambda state: truth(state.rs.smtp_alert))),
-    48: (GAUGE, _check("delay_before_retry", 10**6)),
-    49: (GAUGE, _check("warmup", 10**6)),
-    50: (GAUGE, _check("delay_loop", 10**6)),
-    51: (GAUGE, _check("connect_timeout", 10**6)),
-    **_tunnel(52, lambda row: row.config),
-    55: (STRING, _real(lambda state: state.rs.snmp_name)),
+    41: (STRING, _from_server_state(lambda state: state.rs.virtualhost)),
+    42: (INTEGER, _from_server_state(lambda state: truth(state.rs.alpha))),
+    43: (GAUGE, _check_setting("retry")),
+    44: (GAUGE, _check_setting("delay_before_retry")),
+    45: (GAUGE, _check_setting("warmup")),
+    46: (GAUGE, _check_setting("delay_loop")),
+    47: (INTEGER, _from_server_state(lambda state: truth(state.rs.smtp_alert))),
+    48: (GAUGE, _check_setting("delay_before_retry", 10**6)),
+    49: (GAUGE, _check_setting("warmup", 10**6)),
+    50: (GAUGE, _check_setting("delay_loop", 10**6)),
+    51: (GAUGE, _check_setting("connect_timeout", 10**6)),
+    **_tunnel_columns(52, lambda row: row.config),
+    55: (STRING, _from_server_state(lambda state: state.rs.snmp_name)),
 }
 MEMBERS: Final[Columns[GroupMember]] = {
     2: (INTEGER, _member_type),

@@ -49,7 +49,7 @@ from keepalive_py.vrrp.protocol.settings import OWNER_PRIORITY
 
 MAX_AGE: Final = 1.0  # s for which the values of VRRP are cached, unless a state changes
 VRRP_TIMEOUT: Final = 3.0  # s
-BY: Final = "snmp"  # the author of the overrides that SET creates
+AUTHOR: Final = "snmp"  # the author of the overrides that SET creates
 
 
 class SnmpComponent(Component):
@@ -65,10 +65,12 @@ class SnmpComponent(Component):
         self._agent: Subagent | None = None
         self._parts: frozenset[str] = frozenset()
         # The settings with which the agent was started; None before the first `prepare`.
-        self._settings: object = None
+        self._agent_settings: object = None
         # The VRRP instances for traps. Those that a reload has just deleted stay, for their last trap.
-        self._blocks: dict[str, VrrpInstance] = {}
-        self._services: dict[str, ServiceState | None] = {}  # a cache for traps, by name; None: removed
+        self._instances: dict[str, VrrpInstance] = {}
+        self._services_by_name: dict[
+            str, ServiceState | None
+        ] = {}  # a cache for traps, by name; None: removed
         self._up_since: dict[str, float] = {}  # by instance: monotonic time at which it began to work
         self._new_masters: set[str] = set()  # instances for which `_report_masters` has yet to send traps
         self._reporter: asyncio.Task[None] | None = None
@@ -76,7 +78,7 @@ class SnmpComponent(Component):
     async def prepare(self, config: Config) -> None:
         """Connect before the table and VRRP start, so that their first states cause traps."""
         # Register for the messages of VRRP only once, at the first call.
-        if self._settings is None:
+        if self._agent_settings is None:
             self._vrrp.observers.append(self._on_vrrp)
         defs = config.global_defs
         options = self._options
@@ -86,27 +88,27 @@ class SnmpComponent(Component):
             parts &= {"checker"}
         if not config.virtual_servers:
             parts -= {"checker"}
-        self._blocks = {**self._config.vrrp_instances, **config.vrrp_instances}
+        self._instances = {**self._config.vrrp_instances, **config.vrrp_instances}
         self._config = config
         self._parts = parts
-        self._services = {}
+        self._services_by_name = {}
         socket = options.snmp_socket or defs.snmp_socket or DEFAULT_SOCKET
         ages = defs.snmp_vs_stats_update_interval, defs.snmp_rs_stats_update_interval
         # One read gives the counters of services and servers, so they are cached for the shorter interval.
         counter_age = min(age for age in ages if age)
-        if (socket, parts, counter_age) != self._settings:
-            self._settings = socket, parts, counter_age
+        if (socket, parts, counter_age) != self._agent_settings:
+            self._agent_settings = socket, parts, counter_age
             await self.close(keep_table=True)
             if parts:
                 self._agent = Subagent(socket, self._subtrees(counter_age))
 
     async def follow_pools(self, change: PoolChange) -> None:
-        self._expire()
+        self._clear_cache()
 
     async def configure(self, config: Config) -> None:
-        self._services = {}
+        self._services_by_name = {}
         self._up_since = {name: at for name, at in self._up_since.items() if name in config.vrrp_instances}
-        self._expire()
+        self._clear_cache()
 
     def problems(self) -> Iterable[Problem]:
         return () if self._agent is None else self._agent.problems()
@@ -130,12 +132,12 @@ class SnmpComponent(Component):
         shared = [Subtree(GLOBAL, self._read_global, MAX_AGE)] if self._parts & {"vrrp", "checker"} else []
         return [*shared, *(by_part[part] for part in self._parts)]
 
-    def _expire(self, *, but: object = None) -> None:
-        """Drop the cached values of all subtrees, except the subtree whose root is `but`."""
+    def _clear_cache(self, *, except_root: object = None) -> None:
+        """Drop the cached values of all subtrees, except the subtree whose root is `except_root`."""
         if self._agent is None:
             return
         for subtree in self._agent.requests.subtrees:
-            if subtree.root != but:
+            if subtree.root != except_root:
                 subtree.expire()
 
     async def _read_global(self) -> list[Column]:
@@ -201,10 +203,10 @@ class SnmpComponent(Component):
         store = balancer.overrides
         before = list(store.overrides)
         try:
-            if is_configured_weight and present is not None and present.by == BY:
-                await requests.delete(request, BY)
+            if is_configured_weight and present is not None and present.by == AUTHOR:
+                await requests.delete(request, AUTHOR)
             elif present is not None or not is_configured_weight:
-                await requests.create(request, BY)
+                await requests.create(request, AUTHOR)
         except ApiError as error:
             raise KeepaliveError(error.message) from None
         changed = {override.key for override in set(before) ^ set(store.overrides)}
@@ -214,27 +216,29 @@ class SnmpComponent(Component):
             wanted = {}
             for key in changed:
                 # Leave a server alone if someone else has given it an override meanwhile.
-                if all(override.by == BY or override in before for override in store.overrides.all_of(key)):
+                if all(
+                    override.by == AUTHOR or override in before for override in store.overrides.all_of(key)
+                ):
                     wanted[key] = [override for override in before if override.key == key]
             if wanted:
-                await store.change(wanted, BY)
+                await store.change(wanted, AUTHOR)
 
         return undo
 
     async def _set_priority(self, row: Instance, priority: int) -> None:
         self._vrrp.adjust(row.router.name, priority=priority)
         log.info(f"({row.router.name}) base priority set to {priority} by SNMP", instance=row.router.name)
-        self._expire(but=CHECK)
+        self._clear_cache(except_root=CHECK)
 
     async def _set_preempt(self, row: Instance, value: int) -> None:
         self._vrrp.adjust(row.router.name, preempt=value == 1)
         change = "enabled" if value == 1 else "disabled"
         log.info(f"({row.router.name}) preemption {change} by SNMP", instance=row.router.name)
-        self._expire(but=CHECK)
+        self._clear_cache(except_root=CHECK)
 
     # ------------------------------------------------------------ traps
 
-    def _traps(self, *parts: str) -> bool:
+    def _sends_traps_for(self, *parts: str) -> bool:
         """Return whether traps are enabled for any of these parts."""
         return self._config.global_defs.enable_traps and not self._parts.isdisjoint(parts)
 
@@ -245,24 +249,30 @@ class SnmpComponent(Component):
             self._agent.send_trap(oid, [*trap_variables, *router_id])
 
     def on_events(self, events: Sequence[Event]) -> None:
-        if not self._traps("checker"):
+        if not self._sends_traps_for("checker"):
             return
         for event in filter(traps.has_trap, events):
             name = vs_name(event.vs)
-            if name not in self._services:
-                self._services = {vs_name(state.vs): state for state in self._context.balancer.services}
+            if name not in self._services_by_name:
+                self._services_by_name = {
+                    vs_name(state.vs): state for state in self._context.balancer.services
+                }
                 # Remember a removed service too, so that its further events do not rebuild the cache.
-                self._services.setdefault(name, None)
-            if service := self._services[name]:
+                self._services_by_name.setdefault(name, None)
+            if service := self._services_by_name[name]:
                 with log.guard(self.name):
                     self._send(traps.of_event(event, Service(service, self._context)))
 
     def _on_vrrp(self, message: object) -> None:
         if isinstance(message, messages.StateChanged | messages.GroupChanged | messages.PriorityChanged):
-            self._expire(but=CHECK)
-        if isinstance(message, messages.GroupChanged) and self._traps("vrrp"):
+            self._clear_cache(except_root=CHECK)
+        if isinstance(message, messages.GroupChanged) and self._sends_traps_for("vrrp"):
             self._send(traps.of_group(message.group, message.state))
-        if isinstance(message, messages.AdvertRefused) and self._traps("rfcv2", "rfcv3") and self._agent:
+        if (
+            isinstance(message, messages.AdvertRefused)
+            and self._sends_traps_for("rfcv2", "rfcv3")
+            and self._agent
+        ):
             for trap in traps.of_refusal(message.error, message.address, self._parts):
                 self._agent.send_trap(*trap)
         if not isinstance(message, messages.StateChanged):
@@ -272,9 +282,9 @@ class SnmpComponent(Component):
             self._up_since.setdefault(name, time.monotonic())
         else:
             self._up_since.pop(name, None)
-        if self._traps("vrrp") and name in self._blocks:
-            self._send(traps.of_instance(self._blocks[name], message.state))
-        if message.state == "MASTER" and self._traps("rfcv2", "rfcv3"):
+        if self._sends_traps_for("vrrp") and name in self._instances:
+            self._send(traps.of_instance(self._instances[name], message.state))
+        if message.state == "MASTER" and self._sends_traps_for("rfcv2", "rfcv3"):
             self._new_masters.add(name)
             if self._reporter is None or self._reporter.done():
                 self._reporter = asyncio.create_task(self._report_masters(), name="snmp traps")

@@ -49,12 +49,12 @@ class Row(NamedTuple):
     is_set: bool = False
 
 
-def _value(name: str, default: int | None = None) -> Callable[[Row], Content]:
+def _attribute(name: str, default: int | None = None) -> Callable[[Row], Content]:
     """Read an attribute as it is."""
     return lambda row: row.values.get(name, default)
 
 
-def _part(name: str, read: Callable[[Any], Content]) -> Callable[[Row], Content]:
+def _converted_attribute(name: str, read: Callable[[Any], Content]) -> Callable[[Row], Content]:
     """Read an attribute through `read`, if the row has it."""
     return lambda row: read(row.values[name]) if name in row.values else None
 
@@ -64,7 +64,7 @@ def _prefix(field: str, read: Callable[[Any], Content]) -> Callable[[Row], Conte
     return lambda row: None if getattr(row.item, field) is None else read(getattr(row.item, field))
 
 
-def _table(name: int | str) -> int | None:
+def _table_number(name: int | str) -> int | None:
     """Return the number of a routing table, or None for a name outside TABLES. Only the process that sets the
     route resolves such names.
     """
@@ -77,7 +77,7 @@ def _scope(row: Row) -> int:
     return SCOPES.get(SCOPE_NUMBERS.get(scope, scope), 0)
 
 
-def _metric(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row], Content]]]]:
+def _metric_columns(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row], Content]]]]:
     """Yield the column of a metric with its number, and the column of its lock if it has one."""
 
     def is_locked(row: Row) -> Content:
@@ -86,20 +86,20 @@ def _metric(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row], Content
         return truth(row.values.get("lock", 0) & (1 << LOCKABLE[name]))
 
     # Metrics that are times are stored in the kernel's units, and TIMES has their factors.
-    yield METRICS[name], (GAUGE, _part(name, lambda value: value // TIMES.get(name, 1)))
+    yield METRICS[name], (GAUGE, _converted_attribute(name, lambda value: value // TIMES.get(name, 1)))
     if name in LOCKS:
         yield METRICS[name] + 1, (INTEGER, is_locked)
 
 
-def _realms(first: int) -> Columns[Row]:
+def _realm_columns(first: int) -> Columns[Row]:
     """Return the columns of the two realms, which are the low and the high 16 bits of `flow`."""
     return {
-        first: (GAUGE, _part("flow", lambda flow: flow & 0xFFFF)),
-        first + 1: (GAUGE, _part("flow", lambda flow: flow >> 16 or None)),
+        first: (GAUGE, _converted_attribute("flow", lambda flow: flow & 0xFFFF)),
+        first + 1: (GAUGE, _converted_attribute("flow", lambda flow: flow >> 16 or None)),
     }
 
 
-def _selector(first: int, field: str) -> Columns[Row]:
+def _prefix_columns(first: int, field: str) -> Columns[Row]:
     """Return the columns of a rule's prefix: address type, address and length."""
     return {
         first: (INTEGER, _prefix(field, lambda prefix: address_type(prefix.ip))),
@@ -108,11 +108,11 @@ def _selector(first: int, field: str) -> Columns[Row]:
     }
 
 
-def _range(first: int, name: str) -> Columns[Row]:
+def _range_columns(first: int, name: str) -> Columns[Row]:
     """Return the columns of the two ends of a range."""
     return {
-        first: (GAUGE, _part(name, lambda ends: ends[0])),
-        first + 1: (GAUGE, _part(name, lambda ends: ends[1])),
+        first: (GAUGE, _converted_attribute(name, lambda ends: ends[0])),
+        first + 1: (GAUGE, _converted_attribute(name, lambda ends: ends[1])),
     }
 
 
@@ -133,25 +133,28 @@ ROUTES: Final[Columns[Row]] = {
     2: (INTEGER, lambda row: truth(row.item.family is Family.INET)),
     3: (STRING, _destination),
     4: (GAUGE, lambda row: 0 if row.item.destination is None else row.item.destination.network.prefixlen),
-    5: (STRING, _value("gateway")),
-    7: (STRING, _value("prefsrc")),
-    8: (GAUGE, _value("priority", 0)),
+    5: (STRING, _attribute("gateway")),
+    7: (STRING, _attribute("prefsrc")),
+    8: (GAUGE, _attribute("priority", 0)),
     9: (INTEGER, _scope),
     10: (INTEGER, _route_type),
     11: (INTEGER, lambda row: row.link.get("ifindex")),
     12: (STRING, lambda row: row.item.interface),
-    13: (GAUGE, lambda row: _table(row.values.get("table", "main"))),
+    13: (GAUGE, lambda row: _table_number(row.values.get("table", "main"))),
     14: (INTEGER, lambda row: truth(row.is_set)),
-    15: (STRING, _part("src", lambda prefix: prefix.ip)),
-    16: (GAUGE, _part("src", lambda prefix: prefix.network.prefixlen)),
-    17: (GAUGE, _value("tos")),
-    18: (INTEGER, _part("proto", lambda number: number + 1 if isinstance(number, int) else None)),
+    15: (STRING, _converted_attribute("src", lambda prefix: prefix.ip)),
+    16: (GAUGE, _converted_attribute("src", lambda prefix: prefix.network.prefixlen)),
+    17: (GAUGE, _attribute("tos")),
+    18: (
+        INTEGER,
+        _converted_attribute("proto", lambda number: number + 1 if isinstance(number, int) else None),
+    ),
     19: (INTEGER, lambda row: truth(row.values.get("features"))),
     20: (INTEGER, lambda row: truth(row.values.get("quickack"))),
-    21: (INTEGER, _value("expires")),
-    **{number: column for name in METRICS for number, column in _metric(name)},
-    42: (STRING, _value("cc_algo")),
-    **_realms(44),
+    21: (INTEGER, _attribute("expires")),
+    **{number: column for name in METRICS for number, column in _metric_columns(name)},
+    42: (STRING, _attribute("cc_algo")),
+    **_realm_columns(44),
 }
 HOPS: Final[Columns[Row]] = {
     2: (INTEGER, lambda row: address_type(row.item.gateway)),
@@ -160,32 +163,32 @@ HOPS: Final[Columns[Row]] = {
     5: (STRING, lambda row: row.item.interface),
     6: (GAUGE, lambda row: row.item.weight),
     7: (INTEGER, lambda row: truth(row.item.is_on_link)),
-    **_realms(8),
+    **_realm_columns(8),
 }
 RULES: Final[Columns[Row]] = {
-    6: (GAUGE, _part("table", _table)),
+    6: (GAUGE, _converted_attribute("table", _table_number)),
     7: (INTEGER, lambda row: truth(row.is_set)),
     8: (INTEGER, lambda row: truth(row.item.is_inverted)),
-    **_selector(9, "destination"),
-    **_selector(12, "source"),
-    15: (GAUGE, _value("tos", 0)),
-    16: (GAUGE, _value("fwmark")),
-    17: (GAUGE, _value("fwmask")),
-    **_realms(18),
-    20: (STRING, _value("iifname")),
-    21: (STRING, _value("oifname")),
-    22: (GAUGE, _value("goto")),
+    **_prefix_columns(9, "destination"),
+    **_prefix_columns(12, "source"),
+    15: (GAUGE, _attribute("tos", 0)),
+    16: (GAUGE, _attribute("fwmark")),
+    17: (GAUGE, _attribute("fwmask")),
+    **_realm_columns(18),
+    20: (STRING, _attribute("iifname")),
+    21: (STRING, _attribute("oifname")),
+    22: (GAUGE, _attribute("goto")),
     23: (INTEGER, lambda row: ACTIONS[row.values["action"]]),
-    24: (GAUGE, _part("table", _table)),
-    25: (GAUGE, _value("priority")),
-    26: (GAUGE, _value("suppress_prefixlen")),
-    28: (GAUGE, _part("tun_id", lambda number: number >> 32)),
-    29: (GAUGE, _part("tun_id", lambda number: number & UINT32)),
-    **_range(30, "uid_range"),
-    32: (INTEGER, _part("l3mdev", truth)),
-    34: (GAUGE, _value("ip_proto")),
-    **_range(35, "sport_range"),
-    **_range(37, "dport_range"),
+    24: (GAUGE, _converted_attribute("table", _table_number)),
+    25: (GAUGE, _attribute("priority")),
+    26: (GAUGE, _attribute("suppress_prefixlen")),
+    28: (GAUGE, _converted_attribute("tun_id", lambda number: number >> 32)),
+    29: (GAUGE, _converted_attribute("tun_id", lambda number: number & UINT32)),
+    **_range_columns(30, "uid_range"),
+    32: (INTEGER, _converted_attribute("l3mdev", truth)),
+    34: (GAUGE, _attribute("ip_proto")),
+    **_range_columns(35, "sport_range"),
+    **_range_columns(37, "dport_range"),
 }
 
 

@@ -47,7 +47,7 @@ TRACKED: Final = {
 }  # fmt: skip
 
 
-class Placed(NamedTuple):
+class AddressRow(NamedTuple):
     """A row of the table of addresses. `link` describes its interface, or is {} if that does not exist."""
 
     line: VirtualAddress
@@ -77,7 +77,7 @@ def _has_scripts(block: VrrpInstance | SyncGroup) -> int:
     return truth(any(scripts))
 
 
-def _syncs(row: Instance) -> str | None:
+def _sync_daemon_interface(row: Instance) -> str | None:
     """Return the interface of the IPVS sync daemon, if the daemon follows this instance."""
     daemon = row.defs.lvs_sync_daemon
     return daemon.interface if daemon and daemon.instance == row.router.name else None
@@ -99,8 +99,8 @@ INSTANCES: Final[Columns[Instance]] = {
     PREEMPT: (INTEGER, lambda row: truth(row.router.preempt)),
     14: (GAUGE, lambda row: row.router.preempt_delay),
     15: (INTEGER, lambda row: row.router.authentication),
-    16: (INTEGER, lambda row: truth(_syncs(row))),
-    17: (STRING, _syncs),
+    16: (INTEGER, lambda row: truth(_sync_daemon_interface(row))),
+    17: (STRING, _sync_daemon_interface),
     18: (STRING, lambda row: row.status["group"]),
     19: (GAUGE, lambda row: row.router.garp_delay),
     20: (INTEGER, lambda row: truth(row.sends_mail)),
@@ -120,7 +120,7 @@ INSTANCES: Final[Columns[Instance]] = {
     34: (INTEGER, lambda row: address_type(row.router.group)),
     35: (STRING, lambda row: row.router.group),
 }
-ADDRESSES: Final[Columns[Placed]] = {
+ADDRESSES: Final[Columns[AddressRow]] = {
     2: (INTEGER, lambda row: address_type(row.line.address)),
     3: (STRING, lambda row: row.line.address),
     4: (STRING, lambda row: (row.line.broadcast or bytes(4)) if row.line.address.version == 4 else None),
@@ -146,28 +146,28 @@ def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
     default = state.settings.interfaces.default_interface
     # Static addresses belong to no instance, so their index begins with 0.
     for number, line in enumerate(state.config.static_addresses, 1):
-        addresses[0, number] = Placed(line, links.get(line.interface or default, {}), False)
+        addresses[0, number] = AddressRow(line, links.get(line.interface or default, {}), False)
     return [
         *table(INSTANCE_ENTRY, numbered(all_instances), INSTANCES, setters),
         *table((*VRRP, 6, 1), addresses, ADDRESSES),
-        *_groups(state),
-        *_tracking(state, all_instances),
-        *_trackers(state),
+        *_group_columns(state),
+        *_track_line_columns(state, all_instances),
+        *_tracker_columns(state),
     ]
 
 
-def _addresses(instance: Instance, links: Links) -> Iterator[Placed]:
+def _addresses(instance: Instance, links: Links) -> Iterator[AddressRow]:
     block = instance.block
     lines = (*block.virtual_addresses, *block.excluded_addresses)
     for number, (line, name) in enumerate(zip(lines, instance.status["address_interfaces"], strict=False)):
-        yield Placed(line, links.get(name, {}), number < len(block.virtual_addresses))
+        yield AddressRow(line, links.get(name, {}), number < len(block.virtual_addresses))
 
 
 def _sync_groups(state: State) -> list[SyncGroup]:
     return [state.config.vrrp_groups[group.name] for group in state.settings.groups]
 
 
-def _groups(state: State) -> list[Column]:
+def _group_columns(state: State) -> list[Column]:
     defs = state.config.global_defs
     states = state.dump.status.groups
     columns: Columns[SyncGroup] = {
@@ -191,7 +191,7 @@ def _groups(state: State) -> list[Column]:
     ]
 
 
-def _tracking(state: State, all_instances: list[Instance]) -> Iterator[Column]:
+def _track_line_columns(state: State, all_instances: list[Instance]) -> Iterator[Column]:
     """Yield the tables of the `track_*` lines of the instances and the sync groups."""
     config = state.config
     blocks: Mapping[str, Mapping[str, Any]] = {
@@ -217,7 +217,7 @@ def _tracking(state: State, all_instances: list[Instance]) -> Iterator[Column]:
             yield from table((*VRRP, table_number, 1), rows, columns)
 
 
-def _trackers(state: State) -> Iterator[Column]:
+def _tracker_columns(state: State) -> Iterator[Column]:
     """Yield the tables of the scripts, files, BFD instances and processes that can be tracked."""
     config = state.config
     values = state.values

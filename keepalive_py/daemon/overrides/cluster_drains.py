@@ -24,7 +24,7 @@ MAX_DUTY_CYCLE: Final = 0.05  # of the time that counting may take
 
 def drain_name(override: Override) -> str:
     """Return a name that no earlier drain of the server had."""
-    return f"{override.whom()} at {override.created_at:.3f}"
+    return f"{override.target_text()} at {override.created_at:.3f}"
 
 
 class ClusterDrains(Component):

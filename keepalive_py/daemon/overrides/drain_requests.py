@@ -47,7 +47,7 @@ class DrainRequests:
             )
         name = _name(request)
         now = time.time()
-        self._check_held(name)
+        self._require_managed(name)
         expires_at = now + request["seconds"] if request["seconds"] else 0.0
         drain = Drain(by, request["reason"], now, expires_at)
         present = self._node.drains.all_of(name, now)
@@ -69,20 +69,22 @@ class DrainRequests:
         name = _name(request)
         drains = self._node.drains.all_of(name, time.time())
         if not drains:
-            self._check_held(name)
+            self._require_managed(name)
             raise ApiError(404, "not-found", f"{_describe(name)} is not drained")
         reason = request.get("reason") or reason_to_end(drains, by)
         deleted = [drain for drain in drains if drain.reason == reason]
-        kept = [drain for drain in drains if drain.reason != reason]
+        remaining = [drain for drain in drains if drain.reason != reason]
         if not deleted:
-            raise no_such_reason(_describe(name), reason, [drain.reason for drain in kept])
-        self._node.drains.set(name, kept)
-        text = f"Drain of {_describe(name)} ended by {by}" + "".join(f"; still {drain}" for drain in kept)
+            raise no_such_reason(_describe(name), reason, [drain.reason for drain in remaining])
+        self._node.drains.set(name, remaining)
+        text = f"Drain of {_describe(name)} ended by {by}" + "".join(
+            f"; still {drain}" for drain in remaining
+        )
         self._event_log.record("address_undrained", text, reason="operator", by=by)
         await self._node.drains.save()
         return {
             "deleted": [_as_json(name, drain) for drain in deleted],
-            "kept": [_as_json(name, drain) for drain in kept],
+            "kept": [_as_json(name, drain) for drain in remaining],
             "persisted": not self._node.drains.has_failed,
         }
 
@@ -90,11 +92,11 @@ class DrainRequests:
         """Return all drains, each with the state of its addresses and of their export by BGP."""
         states = {str(address): state.value for address, state in self._node.states().items()}
         exports = {
-            str(held.address): {"state": held.export.state.value, "evidence": held.export.evidence}
+            str(managed.address): {"state": managed.export.state.value, "evidence": managed.export.evidence}
             # Several features can manage one address. The list is reversed so that the first of them wins in
             # the dict.
-            for held in reversed(self._node.addresses())
-            if held.export is not None
+            for managed in reversed(self._node.addresses())
+            if managed.export is not None
         }
         for vip in map(str, self._unmanaged_exports()):
             if vip not in states:
@@ -109,7 +111,7 @@ class DrainRequests:
                 described.append(row)
         return described
 
-    def _check_held(self, name: str) -> None:
+    def _require_managed(self, name: str) -> None:
         """Raise ApiError unless BGP or VRRP manages this address on this node."""
         if not self._node.has_holders:
             raise unavailable(

@@ -96,11 +96,11 @@ async def count_remaining(
                 total = results[position].connections
                 if total is None:  # one unknown count makes the sum unknown
                     continue
-                own = count_of_server(balancer, service, index, counters)
-                if own.connections is None:
-                    results[position] = own
+                server_count = count_of_server(balancer, service, index, counters)
+                if server_count.connections is None:
+                    results[position] = server_count
                 else:
-                    results[position] = Remaining(total + own.connections)
+                    results[position] = Remaining(total + server_count.connections)
         await time_slice.checkpoint()
     return [results[positions[override.key]] for override in overrides]
 
@@ -121,12 +121,12 @@ def count_of_server(
             continue
         if entry.destinations[endpoint].weight:
             return Remaining(None, f"{endpoint} still gets new connections of {key}")
-        own = counters[key].destinations.get(endpoint) if key in counters else None
-        if own is None:
+        server_counters = counters[key].destinations.get(endpoint) if key in counters else None
+        if server_counters is None:
             return Remaining(None, f"the dataplane has no counters for {endpoint} of {key}")
         if not counters[key].knows_open_connections:
             return Remaining(None, f"{balancer.writer.dataplane.name} does not report open connections")
-        count += own.active_connections
+        count += server_counters.active_connections
         if key.protocol not in WITH_STATES:
-            count += own.inactive_connections
+            count += server_counters.inactive_connections
     return Remaining(count)

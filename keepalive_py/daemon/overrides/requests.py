@@ -56,7 +56,7 @@ def target_of(request: Mapping[str, Any]) -> str:
 def no_such_reason(target: str, reason: str, present: Iterable[str]) -> ApiError:
     reasons = [f"`{other}`" if other else "no reason" for other in dict.fromkeys(present)]
     text = f"{target} has no override with the reason `{reason}`"
-    return ApiError(404, "not-found", text, f"these stay: {_some_of(reasons)}")
+    return ApiError(404, "not-found", text, f"these stay: {_abbreviate(reasons)}")
 
 
 class OverrideRequests:
@@ -76,14 +76,14 @@ class OverrideRequests:
         self._balancer = balancer
         self._membership = membership
         self._store = balancer.overrides
-        self._names = names
+        self._team_services = names
 
     @property
-    def _services(self) -> Sequence[ServiceState]:
+    def _visible_services(self) -> Sequence[ServiceState]:
         services = self._balancer.services
-        if self._names is None:
+        if self._team_services is None:
             return services
-        return [service for service in services if service.vs.name in self._names]
+        return [service for service in services if service.vs.name in self._team_services]
 
     async def create(self, request: Mapping[str, Any], by: str) -> Json:
         """Validate and store the overrides of one request.
@@ -108,7 +108,7 @@ class OverrideRequests:
                 created_at=created_at,
                 expires_at=round(now + seconds, 3) if seconds else 0.0,
                 cluster=self._membership is not None and not request["local"],
-                by_team=self._names is not None,
+                by_team=self._team_services is not None,
                 keep_others=bool(request.get("keep_others")),
             )
             for service, server in self._find_keys(str(request["service"]), str(request["server"]))
@@ -117,8 +117,8 @@ class OverrideRequests:
             if reason := impossible_override(override, self._balancer.writer.dataplane.name):
                 raise bad_request("bad-value", reason)
         present = [other for new in overrides for other in self._store.overrides.all_of(new.key)]
-        if self._names is not None:
-            self._refuse_shared(override.key for override in overrides)
+        if self._team_services is not None:
+            self._refuse_foreign_services(override.key for override in overrides)
             self._refuse_locked(present, by)
         prevailing = self._find_prevailing(overrides, by)
         if not request["force"]:
@@ -149,7 +149,7 @@ class OverrideRequests:
         still_stored = [override for override in deleted if override in overrides.all_of(override.key)]
         if still_stored:
             await self._store.delete(still_stored, by)
-        prevailing = dict.fromkeys(self._applying(overrides, deleted))
+        prevailing = dict.fromkeys(self._in_force_for(overrides, deleted))
         return {
             "deleted": [override.as_json() for override in deleted],
             "kept": [override.as_json() for key in keys for override in overrides.all_of(key)],
@@ -175,8 +175,8 @@ class OverrideRequests:
             if reason not in reasons:
                 raise no_such_reason(str(request["server"]), reason, reasons)
             candidates = [override for override in candidates if override.reason == reason]
-        if self._names is not None:
-            self._refuse_shared(keys)
+        if self._team_services is not None:
+            self._refuse_foreign_services(keys)
             unlocked = [override for override in candidates if not override.is_locked_for_team(by)]
             if not unlocked:
                 self._refuse_locked(candidates, by)
@@ -191,18 +191,22 @@ class OverrideRequests:
         overrides = self._store.overrides
         counts: dict[Key, Counter[str]] = {key: Counter() for key in overrides.by_key}
         if counts:
-            await self._count(context, overrides, counts)
+            await self._count_servers(context, overrides, counts)
         is_known = all(counted.knows_open_connections for counted in context.counters.values())
         # The services that the selector matches, where "" is an override for all services; and the team's own
         # services.
-        services = {"", selector.service, *self._spellings(selector)}
-        own = self._spellings(Selector())
+        services = {"", selector.service, *self._service_labels(selector)}
+        team_services = self._service_labels(Selector())
         selected = []
         for override in overrides:
             if override.key not in counts:  # it was created during the counting
                 continue
-            is_visible = self._names is None or counts[override.key]["servers"] or override.service in own
-            has_server = not selector.server or _is_same(selector.server, override.server)
+            is_visible = (
+                self._team_services is None
+                or counts[override.key]["servers"]
+                or override.service in team_services
+            )
+            has_server = not selector.server or _matches_server(selector.server, override.server)
             has_service = not selector.service or override.service in services
             if is_visible and has_server and has_service:
                 selected.append(override)
@@ -218,15 +222,17 @@ class OverrideRequests:
                 "remaining": remaining.connections,
                 "obstacle": remaining.blocker,
             }
-            for override, remaining in zip(selected, await self._remaining(selected, context), strict=True)
+            for override, remaining in zip(
+                selected, await self._count_remaining(selected, context), strict=True
+            )
         ]
 
-    async def _remaining(self, overrides: list[Override], context: SnapshotContext) -> list[Remaining]:
+    async def _count_remaining(self, overrides: list[Override], context: SnapshotContext) -> list[Remaining]:
         """Count the connections that `drain --wait` waits for. The context's counters may be older than a
         drain, so a count of 0 is confirmed with fresh counters."""
         if not overrides:
             return []
-        results = await count_remaining(self._balancer, overrides, context.counters, self._services)
+        results = await count_remaining(self._balancer, overrides, context.counters, self._visible_services)
         pairs = zip(overrides, results, strict=True)
         if not any(override.action is Action.DRAIN and result.connections == 0 for override, result in pairs):
             return results
@@ -234,14 +240,14 @@ class OverrideRequests:
             counters = await read_counters(self._balancer, overrides)
         except (KeepaliveError, OSError) as error:
             return [Remaining(None, f"cannot read the counters: {error}")] * len(overrides)
-        results = await count_remaining(self._balancer, overrides, counters, self._services)
-        return [self._in_cluster(*pair) for pair in zip(overrides, results, strict=True)]
+        results = await count_remaining(self._balancer, overrides, counters, self._visible_services)
+        return [self._confirm_in_cluster(*pair) for pair in zip(overrides, results, strict=True)]
 
-    def _in_cluster(self, override: Override, own: Remaining) -> Remaining:
+    def _confirm_in_cluster(self, override: Override, local_result: Remaining) -> Remaining:
         """Return the result of this node, unless that is 0 and other nodes have not confirmed the drain."""
         is_shared = override.cluster and override.action is Action.DRAIN
-        if own.connections != 0 or not is_shared or self._membership is None:
-            return own
+        if local_result.connections != 0 or not is_shared or self._membership is None:
+            return local_result
         # Ask the other nodes about the first drain of this target. Nodes of earlier releases know only that
         # drain, and all drains of a target have the same connections.
         others = self._store.overrides.all_of(override.key)
@@ -250,13 +256,13 @@ class OverrideRequests:
             override,
         )
         blocker = self._membership.drain_blocker(drain_name(first))
-        return Remaining(None, f"none on this node, {blocker}") if blocker else own
+        return Remaining(None, f"none on this node, {blocker}") if blocker else local_result
 
-    async def _count(
+    async def _count_servers(
         self, context: SnapshotContext, overrides: Overrides, counts: dict[Key, Counter[str]]
     ) -> None:
         time_slice = TimeSlice()  # there may be many servers
-        for service in self._services:
+        for service in self._visible_services:
             vs_slots = None
             for server in service.servers:
                 override = overrides.of(service.vs, server.rs.endpoint)
@@ -267,11 +273,13 @@ class OverrideRequests:
                 counts[override.key].update(servers=1, **{name: counters.get(name) or 0 for name in COUNTED})
             await time_slice.checkpoint()
 
-    def _spellings(self, selector: Selector) -> set[str]:
+    def _service_labels(self, selector: Selector) -> set[str]:
         """Return the selected virtual servers as overrides spell them."""
-        return {vs_name(service.vs) for service in selector.services(self._services)}
+        return {vs_name(service.vs) for service in selector.services(self._visible_services)}
 
-    def _narrow(self, services: Sequence[ServiceState], servers: Iterable[str]) -> Sequence[ServiceState]:
+    def _services_with(
+        self, services: Sequence[ServiceState], servers: Iterable[str]
+    ) -> Sequence[ServiceState]:
         """Leave out the services that cannot have one of these real servers."""
         addresses = {parse_name(server).address for server in servers}
         if None in addresses:
@@ -283,19 +291,21 @@ class OverrideRequests:
     def _find_keys(self, service: str, server: str) -> list[Key]:
         """Return the keys of the overrides that are to be created."""
         selector = self._balancer.select(service)
-        keys = _matching_keys(list(selector.services(self._narrow(self._services, [server]))), server)
+        keys = _matching_keys(
+            list(selector.services(self._services_with(self._visible_services, [server]))), server
+        )
         if not keys:
-            services = list(selector.services(self._services))
+            services = list(selector.services(self._visible_services))
             if not services:
-                names = [vs_name(known.vs) for known in self._services[:MAX_CHOICES]]
-                names += [known.vs.name for known in self._services[:MAX_CHOICES] if known.vs.name]
+                names = [vs_name(known.vs) for known in self._visible_services[:MAX_CHOICES]]
+                names += [known.vs.name for known in self._visible_services[:MAX_CHOICES] if known.vs.name]
                 raise not_found("virtual server", service, names)
             names = []
             for selected in services[:50]:
                 names += [str(state.rs.endpoint) for state in selected.servers]
             raise not_found("real server", server, names[:MAX_CHOICES])
         # An operator's request without a service applies to all services, which the key "" says.
-        if not service and self._names is None:
+        if not service and self._team_services is None:
             return [("", name) for name in dict.fromkeys(name for _, name in keys)]
         return list(dict.fromkeys(keys))
 
@@ -303,21 +313,22 @@ class OverrideRequests:
         """Return the keys of existing overrides, also of servers that are not configured any more.
 
         An address without a port matches all of its ports."""
-        services = self._services
-        service_names = self._spellings(self._balancer.select(service))
-        if self._names is None:
+        services = self._visible_services
+        service_names = self._service_labels(self._balancer.select(service))
+        if self._team_services is None:
             service_names = service_names | {service} if service else {""}
-        server_names = {name for _, name in _matching_keys(self._narrow(services, [server]), server)}
+        server_names = {name for _, name in _matching_keys(self._services_with(services, [server]), server)}
         return [
             (its_service, its_server)
             for its_service, its_server in self._store.overrides.by_key
-            if its_service in service_names and (its_server in server_names or _is_same(server, its_server))
+            if its_service in service_names
+            and (its_server in server_names or _matches_server(server, its_server))
         ]
 
-    def _refuse_shared(self, keys: Iterable[Key]) -> None:
+    def _refuse_foreign_services(self, keys: Iterable[Key]) -> None:
         """Raise ApiError if a team's override would also apply to a virtual server that is not the team's.
         Two blocks can have the same spelling in a key, such as a firewall mark in both families."""
-        names = self._names or frozenset()
+        names = self._team_services or frozenset()
         foreign = {vs_name(service.vs) for service in self._balancer.services if service.vs.name not in names}
         for service, _ in keys:
             if service in foreign:
@@ -325,7 +336,7 @@ class OverrideRequests:
 
     def _refuse_locked(self, present: Iterable[Override], by: str) -> None:
         """Raise ApiError if this is a team's request, and an operator has taken the server out."""
-        if self._names is None:
+        if self._team_services is None:
             return
         for override in present:
             if override.is_locked_for_team(by):
@@ -340,29 +351,33 @@ class OverrideRequests:
         accepted even without an effect, because it must still apply when the stricter override ends.
         """
         after = self._store.overrides.after(new)
-        applying = dict.fromkeys(self._applying(after, new))
-        prevailing = [override for override in applying if override.wants() != new[0].wants()]
+        applying = dict.fromkeys(self._in_force_for(after, new))
+        prevailing = [override for override in applying if override.action_text() != new[0].action_text()]
         if prevailing and len(prevailing) == len(applying) and not new[0].strictness:
             self._refuse_locked(prevailing, by)
-            others = [f"{other.wants()} for {other.whom()} by {other.by}" for other in prevailing]
-            text = f"this weight would have no effect, because another override prevails: {_some_of(others)}"
+            others = [
+                f"{other.action_text()} for {other.target_text()} by {other.by}" for other in prevailing
+            ]
+            text = (
+                f"this weight would have no effect, because another override prevails: {_abbreviate(others)}"
+            )
             raise ApiError(409, "no-effect", text, "end that override first, with `keepalive-ctl undrain`")
         return prevailing
 
-    def _applying(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
+    def _in_force_for(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
         """For each server that the `named` overrides name, yield the override of `overrides` that is in
         force."""
-        # `asked` serves only to test whether a server is named, by the usual rules of matching.
-        asked = Overrides()
-        asked.by_key = {override.key: override for override in named}
-        servers = {server for _, server in asked.by_key}
+        # `matcher` serves only to test whether a server is named, by the usual rules of matching.
+        matcher = Overrides()
+        matcher.by_key = {override.key: override for override in named}
+        servers = {server for _, server in matcher.by_key}
         addresses = {parse_name(server).address for server in servers}
         if not overrides.by_key:
             return
-        for service in self._narrow(self._services, servers):
+        for service in self._services_with(self._visible_services, servers):
             for state in service.servers:
                 endpoint = state.rs.endpoint
-                if endpoint.address not in addresses or not asked.of(service.vs, endpoint):
+                if endpoint.address not in addresses or not matcher.of(service.vs, endpoint):
                     continue
                 if applying := overrides.of(service.vs, endpoint):
                     yield applying
@@ -372,7 +387,7 @@ class OverrideRequests:
         present = self._store.overrides
         after = present.after(new)
         emptied = []
-        for service in self._narrow(self._services, [override.server for override in new]):
+        for service in self._services_with(self._visible_services, [override.server for override in new]):
             # A service that already uses its sorry server has no serving real server to lose.
             if service.reported_tier is Tier.SORRY:
                 continue
@@ -382,7 +397,7 @@ class OverrideRequests:
             raise ApiError(
                 409,
                 "would-empty",
-                f"no server would be left that gets connections: {_some_of(emptied)}",
+                f"no server would be left that gets connections: {_abbreviate(emptied)}",
                 "bring another server up first, or force it",
             )
 
@@ -392,12 +407,12 @@ class OverrideRequests:
         after = self._store.overrides.after(new)
         dataplane = self._balancer.writer.dataplane.name
         names_by_effect: dict[str, list[str]] = {}
-        for service in self._narrow(self._balancer.services, [override.server for override in new]):
+        for service in self._services_with(self._balancer.services, [override.server for override in new]):
             effect = broken_promise(new[0], service.vs, dataplane)  # all have the same action and weight
             if effect and any(after.of(service.vs, server) in new for server in _in_table(service)):
                 names_by_effect.setdefault(effect, []).append(vs_name(service.vs))
         if names_by_effect:
-            text = "; ".join(f"{effect}: {_some_of(names)}" for effect, names in names_by_effect.items())
+            text = "; ".join(f"{effect}: {_abbreviate(names)}" for effect, names in names_by_effect.items())
             raise ApiError(409, "dataplane-differs", text, "select other virtual servers, or force it")
 
     async def _wait_applied(self) -> bool:
@@ -407,7 +422,7 @@ class OverrideRequests:
         return self._balancer.writer.is_synced
 
 
-def _some_of(names: Sequence[str]) -> str:
+def _abbreviate(names: Sequence[str]) -> str:
     more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
     return ", ".join(names[:MAX_NAMED]) + more
 
@@ -420,10 +435,14 @@ def _in_table(service: ServiceState) -> list[Endpoint]:
 def _has_a_server(service: ServiceState, overrides: Overrides) -> bool:
     """Return whether a real server could serve under these overrides.
 
-    A server counts if it is up, or is kept in the pool despite its failure (`held`). One that flap damping
-    suppresses counts too, because it would return to an empty pool.
+    A server counts if it is up, or is kept in the pool despite its failure (`kept_despite_failure`). One that
+    flap damping suppresses counts too, because it would return to an empty pool.
     """
-    able = (server for server in service.servers if (server.alive or server.held) and server.ejection is None)
+    able = (
+        server
+        for server in service.servers
+        if (server.alive or server.kept_despite_failure) and server.ejection is None
+    )
     return any(
         permitted_weight(overrides.of(service.vs, server.rs.endpoint), server.weight) for server in able
     )
@@ -441,7 +460,7 @@ def _matching_keys(services: Sequence[ServiceState], text: str) -> list[Key]:
     ]
 
 
-def _is_same(text: str, server: str) -> bool:
+def _matches_server(text: str, server: str) -> bool:
     """Return whether `text` names the server of an override. An address without a port matches every port."""
     name = parse_name(text)
     known = parse_name(server)

@@ -69,7 +69,7 @@ class OverrideStore(Component):
         self._writes: set[asyncio.Task[bool]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
-        self._pause = 0.0  # seconds until the next attempt to save
+        self._retry_delay = 0.0  # seconds until the next attempt to save
 
     async def prepare(self, config: Config) -> None:
         """At the start, load the overrides of the last process that have not expired."""
@@ -177,11 +177,11 @@ class OverrideStore(Component):
             if not old.is_active(self._clock()):
                 self._report_expiry(old)
             elif not any(new.replaces(old) for new in added):
-                text = f"Override deleted by {by}: {old.whom()} was {_state(old)}"
+                text = f"Override deleted by {by}: {old.target_text()} was {_state(old)}"
                 self._report("override_deleted", text, by=by, **_subject(old))
 
     def _report_expiry(self, override: Override) -> None:
-        text = f"Override expired: {override.whom()} was {_state(override)}"
+        text = f"Override expired: {override.target_text()} was {_state(override)}"
         self._report("override_expired", text, **_subject(override))
 
     async def _apply(self, changed: Iterable[Override]) -> bool:
@@ -216,12 +216,12 @@ class OverrideStore(Component):
         """Call `_expire` at the Unix time `end`. The system's clock can be set meanwhile, so it is read again
         every CLOCK_INTERVAL.
         """
-        left = end - self._clock()
+        seconds_left = end - self._clock()
         loop = asyncio.get_running_loop()
-        if left > CLOCK_INTERVAL:
+        if seconds_left > CLOCK_INTERVAL:
             self._expiry_timer = loop.call_later(CLOCK_INTERVAL, self._wait_until, end)
         else:
-            self._expiry_timer = loop.call_later(max(left, 0.0) + TIMER_SLACK, self._expire)
+            self._expiry_timer = loop.call_later(max(seconds_left, 0.0) + TIMER_SLACK, self._expire)
 
     def _expire(self) -> None:
         expired = self.overrides.expired(self._clock())
@@ -262,12 +262,12 @@ class OverrideStore(Component):
                 "Cannot save overrides: a restart would restore the previous ones; retrying",
             )
         self.unsaved = not successful
-        self._pause = 0.0 if successful else next_pause(self._pause)
+        self._retry_delay = 0.0 if successful else next_pause(self._retry_delay)
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None
         if self.unsaved:
-            self._retry_timer = asyncio.get_running_loop().call_later(self._pause, self._save_soon)
+            self._retry_timer = asyncio.get_running_loop().call_later(self._retry_delay, self._save_soon)
 
 
 def parse_overrides(saved: Json) -> list[Override]:
@@ -282,7 +282,7 @@ def _subject(override: Override) -> dict[str, str]:
 
 def _state(override: Override) -> str:
     state = {"drain": "drained", "disable": "disabled"}.get(override.action.value)
-    return state or f"at {override.wants()}"
+    return state or f"at {override.action_text()}"
 
 
 def _describe(override: Override) -> str:
@@ -290,4 +290,4 @@ def _describe(override: Override) -> str:
     if override.expires_at:
         until = time.strftime(" until %Y-%m-%d %H:%M:%S", time.localtime(override.expires_at))
     reason = f": {override.reason}" if override.reason else ""
-    return f"{override.whom()} {_state(override)} by {override.by}{until}{reason}"
+    return f"{override.target_text()} {_state(override)} by {override.by}{until}{reason}"

@@ -29,22 +29,22 @@ def changes_by_absence(
     read and that is missing now, or "".
     """
     yield from _turned_to_multicast(old, new)
-    defaulted = set(_heads_with_default_protocol(texts))
+    defaulted = set(_blocks_with_default_protocol(texts))
     # `unwritten` names the settings for which a virtual server has no line, so that a default applies.
     suspects = [vs for vs in new.virtual_servers if vs.unwritten or lost_file or defaulted]
     if not suspects:
         return
     # The list is reversed so that the first of several equal virtual servers wins in the dict.
-    running = {(_head(vs), vs.protocol): vs for vs in reversed(old.virtual_servers)}
-    staying = {(_head(vs), vs.protocol) for vs in new.virtual_servers}
+    running = {(_service_address(vs), vs.protocol): vs for vs in reversed(old.virtual_servers)}
+    staying = {(_service_address(vs), vs.protocol) for vs in new.virtual_servers}
     removed_protocols = dict(running.keys() - staying)  # by head
     for vs in suspects:
-        before = running.get((_head(vs), vs.protocol))
+        before = running.get((_service_address(vs), vs.protocol))
         # This head is new with this protocol. That is suspect if a running service with the same head and
         # another protocol disappears, and the new protocol is only a default.
         if before is None:
             is_defaulted = vs.where is not None and (vs.where.file, vs.where.line) in defaulted
-            protocol = removed_protocols.get(_head(vs))
+            protocol = removed_protocols.get(_service_address(vs))
             if protocol and (is_defaulted or "protocol" in vs.unwritten):
                 effect = f"so the running {protocol.name} service would be lost"
                 text = f"no protocol is set: {service_name(vs)} is used, {effect}: add `protocol`"
@@ -58,11 +58,11 @@ def changes_by_absence(
             yield vs.where, f"without {lost_file}, {service_name(vs)} would admit all clients"
 
 
-def _head(vs: VirtualServer) -> Hashable:
+def _service_address(vs: VirtualServer) -> Hashable:
     return vs.endpoint or vs.group or (vs.fwmark, vs.family)
 
 
-def _heads_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[str, int]]:
+def _blocks_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[str, int]]:
     """Yield the file and first line of each virtual server to which the template has given its protocol."""
     marker = DEFAULT_MARKER.encode()
     for path, text in texts.items():

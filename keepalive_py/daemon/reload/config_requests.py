@@ -73,7 +73,7 @@ class ConfigRequests:
         return {
             "file": options.template or options.config_file,
             "files": list(running.files),
-            **self._running(),
+            **self._running_fields(),
             "origin": running.origin,
             "reloading": reloader.is_reloading or life_cycle.is_busy,
             "trial": self._last_trial(),
@@ -90,12 +90,12 @@ class ConfigRequests:
     def summary(self) -> Json:
         rejected = self._life_cycle.rejected
         return {
-            **self._running(),
+            **self._running_fields(),
             "refused": None if rejected is None else rejected.verdict.refusal,
             "pending_confirmation": rejected is not None and rejected.verdict.pending is not None,
         }
 
-    def _running(self) -> Json:
+    def _running_fields(self) -> Json:
         running = self._reloader.running.loaded
         generation = self._reloader.history.current
         return {
@@ -143,9 +143,9 @@ class ConfigRequests:
         )
 
     async def _preview(self, read: Callable[[], LoadedConfig]) -> Json:
-        running, loaded, verdict = await self._validate(read)
+        running, loaded, validation = await self._validate(read)
         with loading_config():
-            preview = await asyncio.to_thread(describe, running, loaded, verdict)
+            preview = await asyncio.to_thread(describe, running, loaded, validation)
         # An edit on trial has a hold in case of a crash, which must not be shown as a failed trial.
         is_on_trial = self._life_cycle.state is State.ON_TRIAL
         failures = [] if is_on_trial else [reason.text for reason in self._life_cycle.hold_reasons(loaded)]
@@ -168,7 +168,7 @@ class ConfigRequests:
         except disk.DiskStalled as error:
             return None, LoadedConfig(None, ()), Validation(evidence_of(error))
         async with reloader.lock:
-            return reloader.running.loaded, loaded, await reloader.verdict(loaded)
+            return reloader.running.loaded, loaded, await reloader.validate(loaded)
 
     def _load(self, token: str) -> LoadedConfig:
         """Load the files, with the candidate of this token if there is one. Blocks."""
@@ -191,7 +191,7 @@ class ConfigRequests:
         - `keep_holds` refuses an edit while an earlier one is undone, even if its files have changed since.
         """
         request = ReloadRequest(is_confirmed=confirm, ends_rollback=not keep_rollback, keeps_holds=keep_holds)
-        return await self._answer(self.submit(request))
+        return await self._status_after(self.submit(request))
 
     async def try_files(
         self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False
@@ -211,7 +211,7 @@ class ConfigRequests:
                 ends_rollback=not keep_rollback,
             )
         )
-        return await self._answer(self._trial)
+        return await self._status_after(self._trial)
 
     def _last_trial(self) -> Json | None:
         if self._trial is None:
@@ -235,10 +235,10 @@ class ConfigRequests:
 
     async def refusal_of_files(self) -> str:
         """Return why a reload of the files would be refused, or "". The life cycle records a refusal."""
-        running, loaded, verdict = await self._validate(lambda: self._load(""))
-        if verdict.refusal and running is not None:
-            await self._life_cycle.note_refusal(loaded, verdict)
-        return verdict.refusal
+        running, loaded, validation = await self._validate(lambda: self._load(""))
+        if validation.refusal and running is not None:
+            await self._life_cycle.note_refusal(loaded, validation)
+        return validation.refusal
 
     async def runs_text(self, path: str, content: bytes) -> bool:
         """Return whether the running configuration has this content for the file. Following links touches the
@@ -249,12 +249,12 @@ class ConfigRequests:
     async def rollback(self, number: int) -> Json:
         """Reload with generation `number` instead of the files."""
         self.stop_trials(f"an operator went back to generation {number}")
-        return await self._answer(self.submit(ReloadRequest(generation=number)))
+        return await self._status_after(self.submit(ReloadRequest(generation=number)))
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         return await self._reloader.offer_pools(pools)
 
-    async def _answer(self, reload: Reload) -> Json:
+    async def _status_after(self, reload: Reload) -> Json:
         """Wait for the reload, at most RELOAD_TIMEOUT, and return the status."""
         finished, _ = await asyncio.wait((reload.outcome,), timeout=RELOAD_TIMEOUT)
         if reload.outcome.cancelled():

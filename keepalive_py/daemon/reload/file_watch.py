@@ -80,7 +80,7 @@ Signature = dict[str, Identity | None]  # by path; None: the file is missing
 DELETED: Identity = (0, 0, 0, 0, 0, 0)
 
 
-class _Absence(NamedTuple):
+class _MissingFilesWait(NamedTuple):
     """The wait for missing files. All files have been as in `signature` since `changed_at`."""
 
     began_at: float
@@ -106,41 +106,46 @@ class FileWatch:
         quiet: float = SETTLE_TIME,
         poll: float = POLL,
     ) -> None:
-        self._changed = changed
-        self._trouble = trouble
+        self._on_changed = changed
+        self._warn = trouble
         self._quiet = quiet
         self._poll = poll
 
-        # The files. `_seen` is the baseline with which they are compared.
+        # The files. `_baseline` is the baseline with which they are compared.
         self._patterns: tuple[str, ...] = ()
-        self._seen: Signature = {}
-        self._marked: dict[str, Signature] = {}  # by pattern: the baseline that `mark` has recorded
+        self._baseline: Signature = {}
+        self._baseline_before_read: dict[
+            str, Signature
+        ] = {}  # by pattern: the baseline that `mark` has recorded
 
         # The watches of the directories.
         self._observer: BaseObserver | None = None  # None: the files are only polled
-        self._wanted: set[str] = set()  # the directories to watch, also missing ones
+        self._wanted_directories: set[str] = set()  # the directories to watch, also missing ones
         # By directory: its device and inode, and its watch, which is None if it cannot be watched.
         self._watched: dict[str, tuple[tuple[int, int], ObservedWatch | None]] = {}
 
         # The timing of the next comparison.
         self._loop = asyncio.get_running_loop()
-        self._timer: asyncio.TimerHandle | None = None
+        self._debounce_timer: asyncio.TimerHandle | None = None
         self._poll_timer = self._loop.call_later(poll, self._on_poll_timer)
-        self._latest = 0.0  # the time by which the comparison must run, even if events continue
+        self._compare_deadline = 0.0  # the time by which the comparison must run, even if events continue
 
-        # The open writers, as far as events show them. The loop fills `_events`, and `_compare` merges them.
-        self._written: dict[str, float] = {}  # by real path: the last write that no close has followed
-        self._events: dict[str, float | None] = {}  # new writes for `_written`; None: closed
+        # The open writers, as far as events show them. The loop fills `_write_events`, and `_compare` merges
+        # them.
+        self._unclosed_writes: dict[
+            str, float
+        ] = {}  # by real path: the last write that no close has followed
+        self._write_events: dict[str, float | None] = {}  # new writes for `_unclosed_writes`; None: closed
         self._comparison: disk.Job[None] | None = None
         self._is_closed = False
 
         # The waits that delay a reload: for a writer, and for missing files.
         self._warn_at: float | None = None  # when to report the writer; infinite once it is reported
-        self._in_use: set[str] = set()  # the files of the running configuration
-        self._absence: _Absence | None = None
-        self._observe()
+        self._running_files: set[str] = set()  # the files of the running configuration
+        self._missing_wait: _MissingFilesWait | None = None
+        self._start_observer()
 
-    def _observe(self) -> None:
+    def _start_observer(self) -> None:
         try:
             self._observer = Observer()
             self._observer.start()
@@ -156,9 +161,9 @@ class FileWatch:
         is missing now counts as a change.
         """
         absolute = tuple(dict.fromkeys(map(os.path.abspath, patterns)))
-        self._start("configure", partial(self._configure, absolute, read, tuple(files))).wait()
+        self._queue_job("configure", partial(self._configure, absolute, read, tuple(files))).wait()
 
-    def _start(self, key: str, work: Callable[[], None]) -> disk.Job[None]:
+    def _queue_job(self, key: str, work: Callable[[], None]) -> disk.Job[None]:
         """Queue `work` as a job of `disk`. The jobs of this watch run one after the other."""
 
         def guarded() -> None:
@@ -177,17 +182,19 @@ class FileWatch:
 
     def _configure(self, patterns: tuple[str, ...], read: int, files: Iterable[str]) -> None:
         self._patterns = patterns
-        self._seen = _signature(pattern for pattern in self._patterns if pattern not in self._marked)
+        self._baseline = _signature(
+            pattern for pattern in self._patterns if pattern not in self._baseline_before_read
+        )
         for pattern in self._patterns:
-            if pattern in self._marked:
-                self._seen |= self._marked[pattern]
+            if pattern in self._baseline_before_read:
+                self._baseline |= self._baseline_before_read[pattern]
             elif read:
-                self._seen |= _changed_since(pattern, read)
-        self._seen |= {os.path.abspath(path): DELETED for path in files if _identity(path) is None}
-        if self._marked or read:
-            self._marked = {}
-            self._in_loop(self._settle)
-        self._wanted = _directories(self._patterns, self._seen)
+                self._baseline |= _changed_since(pattern, read)
+        self._baseline |= {os.path.abspath(path): DELETED for path in files if _identity(path) is None}
+        if self._baseline_before_read or read:
+            self._baseline_before_read = {}
+            self._in_loop(self._debounce)
+        self._wanted_directories = _directories(self._patterns, self._baseline)
         self._watch_directories()
 
     def on_applied(self, files: Iterable[str]) -> None:
@@ -197,10 +204,10 @@ class FileWatch:
         running = set(map(os.path.abspath, files))
 
         def remember() -> None:
-            present = {path for path, identity in self._seen.items() if identity is not None}
-            self._in_use = present | (self._in_use & running)
+            present = {path for path, identity in self._baseline.items() if identity is not None}
+            self._running_files = present | (self._running_files & running)
 
-        self._start("applied", remember)
+        self._queue_job("applied", remember)
 
     def mark(self) -> None:
         """Remember the files before they are read: changes from now on count after `configure`."""
@@ -210,24 +217,26 @@ class FileWatch:
 
         def remember() -> None:
             marked = {pattern: _signature((pattern,)) for pattern in self._patterns}
-            self._marked = {} if is_late else marked  # without marks, the times of the files decide
+            self._baseline_before_read = (
+                {} if is_late else marked
+            )  # without marks, the times of the files decide
 
-        is_late = not self._start("mark", remember).wait()
+        is_late = not self._queue_job("mark", remember).wait()
 
     def close(self) -> None:
         self._is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
+        if self._debounce_timer is not None:
+            self._debounce_timer.cancel()
         self._poll_timer.cancel()
         if self._observer is not None:
-            self._start("close", partial(_stop, self._observer)).wait(disk.STALL_TIME)
+            self._queue_job("close", partial(_stop, self._observer)).wait(disk.STALL_TIME)
 
     def _watch_directories(self) -> None:
         """Watch the directories that exist. A directory that was replaced needs a new watch."""
         if self._observer is None:
             return
         existing = {}
-        for path in self._wanted:
+        for path in self._wanted_directories:
             directory_id = _directory_id(path)
             if directory_id is not None:
                 existing[path] = directory_id
@@ -242,26 +251,26 @@ class FileWatch:
                 watch = self._observer.schedule(
                     _ChangeHandler(self._on_watchdog_event), path, event_filter=WATCHED_EVENTS
                 )
-                self._in_loop(self._settle)  # for changes before the watch existed
+                self._in_loop(self._debounce)  # for changes before the watch existed
             except (OSError, RuntimeError) as error:
                 self._report_no_events(f"Unable to watch {path}: {_error_text(error)}")
             self._watched[path] = existing[path], watch
 
     def _report_no_events(self, why: str) -> None:
-        self._trouble(f"{why}; the configuration is looked at every {self._poll:g} s")
+        self._warn(f"{why}; the configuration is looked at every {self._poll:g} s")
 
     def _on_poll_timer(self) -> None:
         self._poll_timer = self._loop.call_later(self._poll, self._on_poll_timer)
-        if self._timer is None:
-            self._start("poll", self._settle_if_changed)
+        if self._debounce_timer is None:
+            self._queue_job("poll", self._debounce_if_changed)
 
-    def _settle_if_changed(self) -> None:
+    def _debounce_if_changed(self) -> None:
         if self._differs(_signature(self._patterns)):
-            self._in_loop(self._settle)
+            self._in_loop(self._debounce)
 
     def _differs(self, signature: Signature) -> bool:
-        is_same = all(signature.get(path) == was for path, was in self._seen.items())
-        return not (is_same and signature.keys() <= self._seen.keys())
+        is_same = all(signature.get(path) == was for path, was in self._baseline.items())
+        return not (is_same and signature.keys() <= self._baseline.keys())
 
     def _on_watchdog_event(self, event: FileSystemEvent) -> None:
         """Schedule a comparison, from the thread of watchdog."""
@@ -271,95 +280,99 @@ class FileWatch:
         if not event.is_directory:
             path = os.fsdecode(event.src_path)
             if isinstance(event, events.FileModifiedEvent):
-                self._note(path, self._loop.time())
+                self._record_write_event(path, self._loop.time())
             elif event.event_type in ("closed", "created", "deleted", "moved"):
-                self._note(path, None)
-                self._note(os.fsdecode(event.dest_path or path), None)
-        self._settle()
+                self._record_write_event(path, None)
+                self._record_write_event(os.fsdecode(event.dest_path or path), None)
+        self._debounce()
 
-    def _note(self, path: str, written_at: float | None) -> None:
+    def _record_write_event(self, path: str, written_at: float | None) -> None:
         # Move the path to the end of the dict. Two names may lead to one file, so the order of the events
         # counts.
-        self._events.pop(path, None)
-        self._events[path] = written_at
+        self._write_events.pop(path, None)
+        self._write_events[path] = written_at
 
-    def _settle(self) -> None:
+    def _debounce(self) -> None:
         """Compare after a quiet period, at most MAX_SETTLE_TIME after the first event."""
         now = self._loop.time()
-        if self._timer is None:
-            self._latest = now + MAX_SETTLE_TIME
+        if self._debounce_timer is None:
+            self._compare_deadline = now + MAX_SETTLE_TIME
         else:
-            self._timer.cancel()
-        self._timer = self._loop.call_at(min(now + self._quiet, self._latest), self._look)
+            self._debounce_timer.cancel()
+        self._debounce_timer = self._loop.call_at(
+            min(now + self._quiet, self._compare_deadline), self._start_comparison
+        )
 
-    def _look(self) -> None:
-        self._timer = None
+    def _start_comparison(self) -> None:
+        self._debounce_timer = None
         if self._comparison is None or self._comparison.is_done:
-            news = self._events
-            self._events = {}
-            self._comparison = self._start("compare", partial(self._compare, news))
+            write_events = self._write_events
+            self._write_events = {}
+            self._comparison = self._queue_job("compare", partial(self._compare, write_events))
         else:
-            self._settle()
+            self._debounce()
 
-    def _compare(self, news: dict[str, float | None]) -> None:
+    def _compare(self, write_events: dict[str, float | None]) -> None:
         """Compare the files with the baseline, and report a change unless a missing file or a writer delays
         it.
 
-        `news` has the writes and closes since the last comparison.
+        `write_events` has the writes and closes since the last comparison.
         """
-        for path, written_at in news.items():
+        for path, written_at in write_events.items():
             with disk.using(path):
                 real = os.path.realpath(path)
             if written_at is None:
-                self._written.pop(real, None)
+                self._unclosed_writes.pop(real, None)
             else:
-                self._written[real] = written_at
-        self._wanted |= _matching(self._patterns)
+                self._unclosed_writes[real] = written_at
+        self._wanted_directories |= _matching(self._patterns)
         self._watch_directories()
         signature = _signature(self._patterns)
         oldest = self._loop.time() - MAX_WRITER_PAUSE
-        self._written = {path: at for path, at in self._written.items() if at > oldest}
+        self._unclosed_writes = {path: at for path, at in self._unclosed_writes.items() if at > oldest}
         if not self._differs(signature):
-            self._absence = None
+            self._missing_wait = None
             return
         if self._waits_for_missing(signature):
-            self._in_loop(self._settle)
+            self._in_loop(self._debounce)
             return
         for path, identity in signature.items():
             if self._is_open(path, identity):
                 self._wait_for_writer(path)
                 return
-        self._warn_at = self._absence = None
-        self._seen = signature
-        self._wanted = _directories(self._patterns, signature)
+        self._warn_at = self._missing_wait = None
+        self._baseline = signature
+        self._wanted_directories = _directories(self._patterns, signature)
         self._watch_directories()
-        self._in_loop(self._changed)
+        self._in_loop(self._on_changed)
 
     def _waits_for_missing(self, signature: Signature) -> bool:
         """Return whether the reload should still wait for a file of the running configuration that is
         gone.
         """
-        missing = [path for path in self._in_use if not (signature.get(path) or _identity(path))]
+        missing = [path for path in self._running_files if not (signature.get(path) or _identity(path))]
         if not missing:
             return False
         now = self._loop.time()
-        if self._absence is None:
-            self._absence = _Absence(now, now, signature)
-            self._trouble(f"{min(missing)} is gone: the reload waits {REMOVAL_TIME:g} s for it to return")
-        elif signature != self._absence.signature:
-            self._absence = _Absence(self._absence.began_at, now, signature)
-        return now < min(self._absence.changed_at + REMOVAL_TIME, self._absence.began_at + MAX_REMOVAL_TIME)
+        if self._missing_wait is None:
+            self._missing_wait = _MissingFilesWait(now, now, signature)
+            self._warn(f"{min(missing)} is gone: the reload waits {REMOVAL_TIME:g} s for it to return")
+        elif signature != self._missing_wait.signature:
+            self._missing_wait = _MissingFilesWait(self._missing_wait.began_at, now, signature)
+        return now < min(
+            self._missing_wait.changed_at + REMOVAL_TIME, self._missing_wait.began_at + MAX_REMOVAL_TIME
+        )
 
     def _is_open(self, path: str, identity: Identity | None) -> bool:
         """Return whether the file has new content, and a writer still has it open."""
-        before = self._seen.get(path)
+        before = self._baseline.get(path)
         if identity is None:
             return False
         if before is not None and before[CONTENT_FIELDS] == identity[CONTENT_FIELDS]:
             return False
         with disk.using(path):
             is_open = has_writer(path)
-        return os.path.realpath(path) in self._written if is_open is None else is_open
+        return os.path.realpath(path) in self._unclosed_writes if is_open is None else is_open
 
     def _wait_for_writer(self, path: str) -> None:
         now = self._loop.time()
@@ -367,8 +380,8 @@ class FileWatch:
             self._warn_at = now + WRITER_WARNING
         if now >= self._warn_at:
             self._warn_at = math.inf
-            self._trouble(f"{path} is still open for writing: the reload waits until it is closed")
-        self._in_loop(self._settle)
+            self._warn(f"{path} is still open for writing: the reload waits until it is closed")
+        self._in_loop(self._debounce)
 
 
 class _ChangeHandler(FileSystemEventHandler):

@@ -45,21 +45,21 @@ def choose_at_start(
     files = load(options, known=KnownBlocks())
     history = ConfigHistory(directory, options.config_history)
     history.read_holds(files.capture)
-    recorded = history.holds.on(files.capture)
+    recorded_holds = history.holds.on(files.capture)
     is_strict = options.last_good or is_upgrade
-    accepted = history.last_accepted(is_held=bool(recorded)) if recorded or is_strict else None
+    accepted = history.last_accepted(is_held=bool(recorded_holds)) if recorded_holds or is_strict else None
     if accepted is None or accepted.digest == files.capture.digest:
         return files
-    good = load_generation(options, history.generations, accepted.number, files, "", load)
-    if good is None:
+    fallback = load_generation(options, history.generations, accepted.number, files, "", load)
+    if fallback is None:
         return files
-    if holds := holds_in_force(options, history.holds, good, files):
-        return replace(good, why=holds[0].summary)
-    why = _refusal(options, good, files) if is_strict else ""
+    if holds := holds_in_force(options, history.holds, fallback, files):
+        return replace(fallback, why=holds[0].summary)
+    why = _refusal(options, fallback, files) if is_strict else ""
     if why:
-        return replace(good, why=why)
-    if is_upgrade and recorded:
-        return replace(good, why=recorded[0].why)
+        return replace(fallback, why=why)
+    if is_upgrade and recorded_holds:
+        return replace(fallback, why=recorded_holds[0].why)
     return files
 
 
@@ -76,15 +76,15 @@ def holds_in_force(options: Options, holds: Holds, running: LoadedConfig, files:
     ]
 
 
-def _refusal(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
-    """Return why a start would refuse `files` in place of the generation `good`, or ""."""
+def _refusal(options: Options, fallback: LoadedConfig, files: LoadedConfig) -> str:
+    """Return why a start would refuse `files` in place of the generation `fallback`, or ""."""
     # The interfaces of a namespace are unknown until the daemon has entered it, so the references to the host
     # are not checked then.
     is_elsewhere = options.namespace or files.settings.net_namespace
     if is_elsewhere:
         files = replace(files, references=())
-    verdict = validate_reload(options, good, files, is_start=True)
-    return str(verdict.pending or verdict.refusal)
+    validation = validate_reload(options, fallback, files, is_start=True)
+    return str(validation.pending or validation.refusal)
 
 
 def load_generation(
@@ -112,7 +112,9 @@ class ConfigHistory:
         self.holds = Holds(directory)
         self.current: Generation | None = None  # the running one
         self._directory = directory
-        self._last: tuple[LoadedConfig, float, int] | None = None  # the arguments of the last `save`
+        self._last_save_arguments: tuple[LoadedConfig, float, int] | None = (
+            None  # the arguments of the last `save`
+        )
 
     @property
     def is_saved(self) -> bool:
@@ -159,7 +161,7 @@ class ConfigHistory:
         to.
         """
         keep = keep or loaded.generation
-        self._last = loaded, applied_at, keep
+        self._last_save_arguments = loaded, applied_at, keep
         if self._directory and loaded.config is not None:
             add = partial(self._add_as_current, loaded, loaded.config, applied_at, keep)
             await disk.start(self._directory.path, add, key=self).wait_async()
@@ -181,5 +183,5 @@ class ConfigHistory:
 
     async def retry(self) -> None:
         """Repeat the last `save` if it has failed."""
-        if self.current is None and self._last is not None:
-            await self.save(*self._last)
+        if self.current is None and self._last_save_arguments is not None:
+            await self.save(*self._last_save_arguments)

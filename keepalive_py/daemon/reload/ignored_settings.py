@@ -47,7 +47,7 @@ class IgnoredSettings(Component):
         # A closing "and N more" stands for further diagnostics. Use those of its `omitted` in its place.
         for diagnostic in self._diagnostics:
             diagnostics += diagnostic.omitted or (diagnostic,)
-        self._problems = [*self._of_dataplane(config), *merged(_emptied(config))]
+        self._problems = [*self._unsupported_keywords(config), *merged(_empty_blocks(config))]
         for kind, codes in KINDS.items():
             of_kind = (diagnostic for diagnostic in diagnostics if diagnostic.code in codes)
             self._problems += _problems(kind, of_kind)
@@ -61,7 +61,7 @@ class IgnoredSettings(Component):
     def problems(self) -> list[Problem]:
         return self._problems
 
-    def _of_dataplane(self, config: Config) -> Iterator[Problem]:
+    def _unsupported_keywords(self, config: Config) -> Iterator[Problem]:
         """Yield a problem for the first use of each keyword that the dataplane does not implement."""
         for field, (name, support) in LIMITED_KEYWORDS.items():
             if field in self._options:
@@ -74,7 +74,7 @@ class IgnoredSettings(Component):
                 )
 
 
-def _emptied(config: Config) -> Iterator[Problem]:
+def _empty_blocks(config: Config) -> Iterator[Problem]:
     """Yield a problem for each virtual server without real servers, and each VRRP instance without
     addresses.
     """

@@ -58,14 +58,14 @@ class LeftOut:
         has_gained = (
             old.keys() - new.keys()
             or before.refused_scripts - after.refused_scripts
-            or _keys(before) < _keys(after)
+            or _hmac_key_files(before) < _hmac_key_files(after)
         )
         if has_gained:
             # Nothing that works now may be lost in exchange. Each loop raises at its first item, if it has
             # one.
             for key in new.keys() - old.keys():
                 raise KeepaliveError(f"this would be lost: {new[key]}")
-            for name, file in _keys(before) - _keys(after):
+            for name, file in _hmac_key_files(before) - _hmac_key_files(after):
                 raise KeepaliveError(f"vrrp_instance {name} would lose the key {file}")
             await self._replace(before, after)
         elif self._running.loaded is before:
@@ -75,7 +75,7 @@ class LeftOut:
         return self._running.loaded.left_out
 
 
-def _keys(loaded: LoadedConfig) -> set[tuple[str, object]]:
+def _hmac_key_files(loaded: LoadedConfig) -> set[tuple[str, object]]:
     """Return the key files of VRRP that are in use: one may be back while another is still missing."""
     instances = loaded.config.vrrp_instances.values() if loaded.config else ()
     keys: set[tuple[str, object]] = set()

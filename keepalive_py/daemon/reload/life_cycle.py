@@ -91,10 +91,10 @@ class LifeCycle:
         self._reloader = reloader
         self._running = reloader.running
         self._history = reloader.history
-        self._holds = reloader.history.holds
+        self._hold_store = reloader.history.holds
         self._signalled = signalled
         self._create_trial = create_trial
-        self._reloads: deque[QueuedReload] = deque()  # the first one is being served
+        self._queue: deque[QueuedReload] = deque()  # the first one is being served
         self._submitted = asyncio.Event()
         # The hold of the last failed trial. `--accept` needs its effects even after the hold has ended.
         self._last_failure: Hold | None = None
@@ -115,19 +115,19 @@ class LifeCycle:
         await self._set_state(files, State.REFUSED)
         self.has_started_on_hold = bool(self.holds) and not upgrade.IS_SUCCESSOR
         if self.state is not State.ROLLED_BACK:
-            verdict = validate_reload(
+            validation = validate_reload(
                 self._reloader.options, loaded, files, self.hold_reasons(files), is_start=True
             )
-            remedy = verdict.remedy if verdict.is_final or self.state is State.FAILED else CONFIRM
+            remedy = validation.remedy if validation.is_final or self.state is State.FAILED else CONFIRM
             self.rejected = RejectedReload.create(
-                files, Validation(loaded.why, remedy, reasons=verdict.reasons)
+                files, Validation(loaded.why, remedy, reasons=validation.reasons)
             )
 
     async def on_started(self) -> None:
         """Report and save the first configuration."""
         files = self._running.loaded.instead_of
         if files is None:
-            await self._holds.replace(())
+            await self._hold_store.replace(())
         elif self.state is State.FAILED:
             # A daemon that ended during a trial could not mark the tried generation as failed, so do that
             # now.
@@ -139,7 +139,7 @@ class LifeCycle:
     # ------------------------------------------------------------ holds
 
     async def holds_on(self, files: LoadedConfig) -> list[Hold]:
-        arguments = self._reloader.options, self._holds, self._running.loaded, files
+        arguments = self._reloader.options, self._hold_store, self._running.loaded, files
         return await asyncio.to_thread(holds_in_force, *arguments)
 
     async def _set_state(self, files: LoadedConfig, without_hold: State) -> None:
@@ -148,9 +148,9 @@ class LifeCycle:
 
     async def _new_hold(self, state: State, files: LoadedConfig, why: str) -> Hold:
         running = self._running.loaded.capture
-        return await asyncio.to_thread(self._holds.create, state, files.capture, running, why)
+        return await asyncio.to_thread(self._hold_store.create, state, files.capture, running, why)
 
-    async def _edit_of(self, files: LoadedConfig) -> Edit:
+    async def _changed_files(self, files: LoadedConfig) -> Edit:
         """Return the files that differ from the running configuration."""
         # The hold is never added. It is created only for its `edit`, so its state does not matter.
         hold = await self._new_hold(State.REFUSED, files, "")
@@ -158,7 +158,7 @@ class LifeCycle:
 
     def hold_reasons(self, files: LoadedConfig, allowed: Collection[Hold] = ()) -> list[Reason]:
         """Return the reasons against a reload that come from holds, except the `allowed` holds."""
-        holds = [hold for hold in self._holds.on(files.capture) if hold not in allowed]
+        holds = [hold for hold in self._hold_store.on(files.capture) if hold not in allowed]
         reasons = [Reason(BLOCKING[hold.state], hold.summary) for hold in holds if hold.state in BLOCKING]
         return list(dict.fromkeys(reasons))
 
@@ -169,8 +169,8 @@ class LifeCycle:
         would end the hold on a file without correcting the fault. So the reload is refused unless the files
         equal the running configuration again.
         """
-        undone = [hold for hold in self._holds.all if hold.state is not State.REFUSED]
-        if not undone or not await self._edit_of(files):
+        undone = [hold for hold in self._hold_store.all if hold.state is not State.REFUSED]
+        if not undone or not await self._changed_files(files):
             return []
         return [Reason(BLOCKING.get(hold.state, ReasonKind.FAILED_TRIAL), hold.summary) for hold in undone]
 
@@ -184,7 +184,7 @@ class LifeCycle:
         - A request with `ends_rollback` may return to rolled-back files, if no file has changed since the
           rollback.
         """
-        holds = self._holds.on(files.capture)
+        holds = self._hold_store.on(files.capture)
         if request.generation or request.origin is not VersionOrigin.NEW:
             return holds  # such a request takes from the disk only the texts that it names
         failed = [hold for hold in holds if hold.state is State.FAILED]
@@ -194,24 +194,24 @@ class LifeCycle:
             return tried_again + [hold for hold in holds if names.issuperset(hold.edit)]
         allowed = [] if request.trial_seconds is None else failed
         if holds and request.ends_rollback:
-            edit = await self._edit_of(files)
-            if any(hold.state is State.ROLLED_BACK and hold.edit == edit for hold in self._holds.all):
+            edit = await self._changed_files(files)
+            if any(hold.state is State.ROLLED_BACK and hold.edit == edit for hold in self._hold_store.all):
                 allowed += [hold for hold in holds if hold.state is State.ROLLED_BACK]
         return allowed
 
-    async def note_refusal(self, files: LoadedConfig, verdict: Validation) -> None:
+    async def note_refusal(self, files: LoadedConfig, validation: Validation) -> None:
         """Set the state of refused files, and put them on hold if they are damaged or were undone."""
-        if verdict.is_undone:
-            await self._holds.add(await self._new_hold(State.REFUSED_BY_HOST, files, verdict.refusal))
-        elif verdict.is_confirmed and ReasonKind.BLOCKER not in verdict.kinds:
+        if validation.is_undone:
+            await self._hold_store.add(await self._new_hold(State.REFUSED_BY_HOST, files, validation.refusal))
+        elif validation.is_confirmed and ReasonKind.BLOCKER not in validation.kinds:
             # The operator has accepted the files, and they only need a restart. No hold may keep that start
             # from running them.
-            await self._holds.release(files.capture)
+            await self._hold_store.release(files.capture)
         elif await asyncio.to_thread(is_damaged, self._reloader.options, self._running.loaded, files):
-            await self._holds.add(await self._new_hold(State.REFUSED, files, verdict.refusal))
-        if ReasonKind.NEEDS_RESTART in verdict.kinds:
+            await self._hold_store.add(await self._new_hold(State.REFUSED, files, validation.refusal))
+        if ReasonKind.NEEDS_RESTART in validation.kinds:
             await self._set_state(files, State.NEEDS_RESTART)
-        elif verdict.kinds and verdict.kinds <= HOST_KINDS:
+        elif validation.kinds and validation.kinds <= HOST_KINDS:
             await self._set_state(files, State.REFUSED_BY_HOST)
         else:
             await self._set_state(files, State.REFUSED)
@@ -220,27 +220,27 @@ class LifeCycle:
 
     @property
     def is_busy(self) -> bool:
-        return bool(self._reloads)
+        return bool(self._queue)
 
     def submit(self, request: ReloadRequest) -> Reload:
         """Queue a request. If an equal request waits at the end of the queue, return that one instead."""
         self._submitted.set()
         # The first request is being served and may have read the files already, so it is never shared.
-        if len(self._reloads) > 1 and self._reloads[-1].request == request:
-            return self._reloads[-1]
-        if self.state is State.ON_TRIAL and self._reloads and not self._reloads[0].stopped.done():
+        if len(self._queue) > 1 and self._queue[-1].request == request:
+            return self._queue[-1]
+        if self.state is State.ON_TRIAL and self._queue and not self._queue[0].stopped.done():
             log.info("The reload waits for the end of a trial")
-        self._reloads.append(QueuedReload(request, self.rejected, has_waited=self.is_busy))
-        return self._reloads[-1]
+        self._queue.append(QueuedReload(request, self.rejected, has_waited=self.is_busy))
+        return self._queue[-1]
 
     async def wait_for_trial(self) -> None:
-        if self.state is State.ON_TRIAL and self._reloads:
+        if self.state is State.ON_TRIAL and self._queue:
             log.info("The upgrade waits for the end of a trial")
-            await self._reloads[0].result()
+            await self._queue[0].result()
 
     def stop_trials(self, reason: str) -> None:
         """Have the running trial and the waiting ones fail at once."""
-        for reload in self._reloads:
+        for reload in self._queue:
             reload.stop_trial(reason)
 
     async def run(self) -> None:
@@ -249,13 +249,13 @@ class LifeCycle:
         try:
             while True:
                 await self._submitted.wait()
-                while self._reloads:
-                    result = await self._serve(self._reloads[0])
-                    self._reloads.popleft().outcome.set_result(result)
+                while self._queue:
+                    result = await self._serve(self._queue[0])
+                    self._queue.popleft().outcome.set_result(result)
                 self._submitted.clear()
         finally:
-            while self._reloads:
-                self._reloads.popleft().outcome.cancel()
+            while self._queue:
+                self._queue.popleft().outcome.cancel()
             await cancel_and_wait([signals])
             await self._reloader.left_out.close()
 
@@ -269,7 +269,7 @@ class LifeCycle:
         if reload.stopped.done():
             return reload.stopped.result()
         try:
-            result = await self._install(reload.request) or await self._reload(reload)
+            result = await self._install_shared_file(reload.request) or await self._reload(reload)
         except Exception as error:  # a bug must not end the load balancer
             log.hold_failure("reload", error)
             self.rejected = RejectedReload.create(NOTHING_READ, Validation(INTERNAL_ERROR))
@@ -281,7 +281,7 @@ class LifeCycle:
             log.end_failure("reload")
         return result
 
-    async def _install(self, request: ReloadRequest) -> TrialResult | None:
+    async def _install_shared_file(self, request: ReloadRequest) -> TrialResult | None:
         """For a request of the cluster, have the shared file written.
 
         Return None if the reload is to follow. Return a result if no reload is needed, or if the write has
@@ -297,18 +297,18 @@ class LifeCycle:
     async def _reload(self, reload: QueuedReload) -> TrialResult:
         request = reload.request
         async with self._reloader.changing():
-            loaded, verdict = await self._read_and_validate(reload)
-            if verdict.refusal:
-                log.log_diagnostics(() if verdict.pending else loaded.errors)
+            loaded, validation = await self._read_and_validate(reload)
+            if validation.refusal:
+                log.log_diagnostics(() if validation.pending else loaded.errors)
                 await self._reloader.reread_files()
-                return await self._refuse(request, loaded, verdict)
+                return await self._refuse(request, loaded, validation)
             if request.trial_seconds is None:
-                if undone := await self._apply(request, loaded, verdict):
+                if undone := await self._apply(request, loaded, validation):
                     return await self._refuse(request, loaded, undone)
                 await self._accept(request, loaded)
                 self._reloader.report_complete()
                 return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
-        return await self._try(reload, request.trial_seconds, loaded, verdict)
+        return await self._run_trial(reload, request.trial_seconds, loaded, validation)
 
     # ------------------------------------------------------------ verdicts
 
@@ -324,16 +324,18 @@ class LifeCycle:
         except disk.DiskStalled as error:
             return NOTHING_READ, Validation(evidence_of(error), "fix the disk, and reload")
         is_new = request.origin is VersionOrigin.NEW
-        evaluate = partial(self._reloader.verdict, loaded, holds=holds, limits_removals=is_new)
-        verdict = await evaluate(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, holds))
-        if verdict.refusal and request.shared is not None and request.origin is VersionOrigin.ROLLBACK:
+        validate = partial(self._reloader.validate, loaded, holds=holds, limits_removals=is_new)
+        validation = await validate(
+            is_confirmed=request.is_confirmed, shown=self._confirmed_reasons(reload, holds)
+        )
+        if validation.refusal and request.shared is not None and request.origin is VersionOrigin.ROLLBACK:
             # The cluster rolls back. A text that this node has run before needs no confirmation.
             shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
-                verdict = await evaluate(is_confirmed=True)
-        return loaded, verdict
+                validation = await validate(is_confirmed=True)
+        return loaded, validation
 
-    def _shown_to(self, reload: QueuedReload, holds: list[Reason]) -> tuple[Reason, ...] | None:
+    def _confirmed_reasons(self, reload: QueuedReload, holds: list[Reason]) -> tuple[Reason, ...] | None:
         """Return the reasons that the request's confirmation accepts, or None if it accepts all.
 
         A confirmation accepts the reasons of the refusal that its operator can have seen. Without such a
@@ -344,33 +346,35 @@ class LifeCycle:
             return reload.last_refusal.verdict.reasons
         return () if holds and reload.has_waited else None
 
-    async def _refuse(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Validation) -> TrialResult:
+    async def _refuse(
+        self, request: ReloadRequest, loaded: LoadedConfig, validation: Validation
+    ) -> TrialResult:
         if not request.generation and loaded is not NOTHING_READ:
-            await self.note_refusal(loaded, verdict)
-        self._reject(loaded, verdict)
-        return TrialResult(failure=f"reload refused: {verdict.refusal}")
+            await self.note_refusal(loaded, validation)
+        self._record_refusal(loaded, validation)
+        return TrialResult(failure=f"reload refused: {validation.refusal}")
 
-    def _reject(self, loaded: LoadedConfig, verdict: Validation) -> None:
-        self.rejected = RejectedReload.create(loaded, verdict)
-        self._reloader.report_refusal(verdict)
+    def _record_refusal(self, loaded: LoadedConfig, validation: Validation) -> None:
+        self.rejected = RejectedReload.create(loaded, validation)
+        self._reloader.report_refusal(validation)
 
     # ------------------------------------------------------------ changes
 
     async def _apply(
-        self, request: ReloadRequest, loaded: LoadedConfig, verdict: Validation
+        self, request: ReloadRequest, loaded: LoadedConfig, validation: Validation
     ) -> Validation | None:
         """Run a configuration that has passed validation. Return the refusal if `--rollback` undoes it."""
         log.log_diagnostics(loaded.diagnostics)
-        for remark in loaded.remarks:
-            log.event(remark)
-        self.waived = verdict.reasons
+        for note in loaded.remarks:
+            log.event(note)
+        self.waived = validation.reasons
         for reason in self.waived[:MAX_LOGGED]:
             log.event(f"Reload: accepted by the confirmation: {reason.text}")
         previous = self._running.loaded
         applied_at = self._reloader.applied_at
         refused_step = await self._reloader.apply(loaded)
         if refused_step and self._may_undo(request, loaded):
-            await self._reloader.go_back(previous, applied_at)
+            await self._reloader.roll_back(previous, applied_at)
             return Validation(f"{UNDONE}: {refused_step}", CONFIRM, reasons=self.waived, is_undone=True)
         await self._reloader.verify()
         self.rejected = None
@@ -393,11 +397,11 @@ class LifeCycle:
         files = loaded.instead_of or loaded
         # If the files themselves run, all holds end. If something else runs, only the holds on its texts end.
         if files is loaded:
-            await self._holds.replace(())
+            await self._hold_store.replace(())
         else:
-            await self._holds.release(loaded.capture)
+            await self._hold_store.release(loaded.capture)
         if request.generation:
-            await self._holds.add(await self._new_hold(State.ROLLED_BACK, files, loaded.why))
+            await self._hold_store.add(await self._new_hold(State.ROLLED_BACK, files, loaded.why))
             self.holds = await self.holds_on(files)
             self.state = State.ROLLED_BACK
         else:
@@ -408,48 +412,48 @@ class LifeCycle:
 
     # ------------------------------------------------------------ trials
 
-    async def _try(
-        self, reload: Reload, seconds: float, files: LoadedConfig, verdict: Validation
+    async def _run_trial(
+        self, reload: Reload, seconds: float, files: LoadedConfig, validation: Validation
     ) -> TrialResult:
         """Apply the files as a trial, watch them for `seconds`, and then accept them or roll back."""
         request = reload.request
         reloader = self._reloader
         # This hold describes a crash during the trial. A pass ends it, and a failure replaces it.
-        on_trial = await self._new_hold(State.FAILED, files, INTERRUPTED)
+        crash_hold = await self._new_hold(State.FAILED, files, INTERRUPTED)
 
         # Collect the effects that earlier trials of this edit have shown, which the operator may accept.
-        earlier = self._holds.on(files.capture)
-        if self._last_failure is not None and self._last_failure.edit == on_trial.edit:
+        earlier = self._hold_store.on(files.capture)
+        if self._last_failure is not None and self._last_failure.edit == crash_hold.edit:
             earlier.append(self._last_failure)  # the files may have been restored and edited again
         shown = tuple(dict.fromkeys(effect for hold in earlier for effect in hold.effects))
         accepted = shown if request.accepts_shown else request.accepted
-        on_trial = replace(on_trial, effects=shown)
+        crash_hold = replace(crash_hold, effects=shown)
 
-        await self._holds.add(on_trial)  # before the change, so that a crash leaves the edit on hold
+        await self._hold_store.add(crash_hold)  # before the change, so that a crash leaves the edit on hold
         self.state = State.ON_TRIAL
         self.holds = []
         trial = await self._begin_trial(request)
         async with reloader.changing():
             # Without an edit the files already run, so a rollback does not replace them with a generation.
-            rollback_target = self._rollback_target(files) if on_trial.edit else self._running.loaded
+            rollback_target = self._rollback_target(files) if crash_hold.edit else self._running.loaded
             to_run = await reloader.with_present_pools(files)
-            if undone := await self._apply(request, to_run, verdict):
-                await self._holds.discard(on_trial)
+            if undone := await self._apply(request, to_run, validation):
+                await self._hold_store.discard(crash_hold)
                 return await self._refuse(request, files, undone)
             await reloader.save(keep=rollback_target.generation)
             reloader.report_complete()
 
-        result = await self._watch(trial.watch(seconds, accepted), reload, on_trial)
+        result = await self._wait_for_result(trial.watch(seconds, accepted), reload, crash_hold)
         if not result.failure:
             async with reloader.lock:
                 await self._accept(request, files)
             log.info("The reload has passed its trial")
-            if reloader.options.watch and not on_trial.edit:
+            if reloader.options.watch and not crash_hold.edit:
                 return result._replace(unverified=(LOADED_BY_WATCH, *result.unverified))
             return result
         result = result._replace(effects=tuple(dict.fromkeys((*accepted, *result.effects))))
-        failed = replace(on_trial, why=result.failure, effects=result.effects)
-        await trial.undo(partial(self._fail, files, failed, rollback_target))
+        failed = replace(crash_hold, why=result.failure, effects=result.effects)
+        await trial.undo(partial(self._roll_back, files, failed, rollback_target))
         return result
 
     async def _begin_trial(self, request: ReloadRequest) -> ChangeTrial:
@@ -472,10 +476,14 @@ class LifeCycle:
         why = "they have failed their trial"
         return replace(self._running.loaded, generation=number, instead_of=files, why=why)
 
-    async def _watch(self, verdict: Awaitable[TrialResult], reload: Reload, on_trial: Hold) -> TrialResult:
+    async def _wait_for_result(
+        self, trial_result: Awaitable[TrialResult], reload: Reload, crash_hold: Hold
+    ) -> TrialResult:
         """Return the result of the trial, or that of `stop_trial` if it comes first."""
-        watching = asyncio.ensure_future(verdict)
-        attending = start_task(self._attend_to_waiting(reload, on_trial), "the reloads behind a trial")
+        watching = asyncio.ensure_future(trial_result)
+        reload_handler = start_task(
+            self._handle_reloads_during_trial(reload, crash_hold), "the reloads behind a trial"
+        )
         try:
             await asyncio.wait((watching, reload.stopped), return_when=asyncio.FIRST_COMPLETED)
             return reload.stopped.result() if reload.stopped.done() else watching.result()
@@ -483,36 +491,38 @@ class LifeCycle:
             log.hold_failure("reload", error)
             return TrialResult(failure=INTERNAL_ERROR)
         finally:
-            await cancel_and_wait([watching, attending])
+            await cancel_and_wait([watching, reload_handler])
 
-    async def _attend_to_waiting(self, reload: Reload, on_trial: Hold) -> None:
+    async def _handle_reloads_during_trial(self, reload: Reload, crash_hold: Hold) -> None:
         """When a reload arrives during a trial, do the parts of it that cannot wait: revoke tokens, and end
         the trial if the edit has been reverted."""
         while True:
             await self._submitted.wait()
             self._submitted.clear()
-            if len(self._reloads) == 1 or reload.stopped.done():
+            if len(self._queue) == 1 or reload.stopped.done():
                 continue
             with contextlib.suppress(ProgramReplaced, disk.DiskStalled):  # the waiting reload reports them
                 async with self._reloader.changing():
                     await self._reloader.reread_files()
                     files = await self._reloader.load(ReloadRequest())
                 # The edit is reverted if each of its files has the text from before the edit again.
-                if on_trial.before and not self._holds.written(files.capture).lacking(on_trial.before):
+                if crash_hold.before and not self._hold_store.written(files.capture).lacking(
+                    crash_hold.before
+                ):
                     reload.stop_trial("an operator has reverted the edit")
 
-    async def _fail(self, files: LoadedConfig, failed: Hold, rollback_target: LoadedConfig) -> None:
+    async def _roll_back(self, files: LoadedConfig, failed: Hold, rollback_target: LoadedConfig) -> None:
         """Roll a failed trial back, and put its edit on hold."""
         tried = self._history.current
         async with self._reloader.changing():
-            await self._reloader.go_back(rollback_target)
-        await self._holds.add(failed)
+            await self._reloader.roll_back(rollback_target)
+        await self._hold_store.add(failed)
         self._last_failure = failed
         if tried is not None and tried != self._history.current:
             await self._history.mark_failed(tried)
         await self._set_state(files, State.FAILED)
         refusal = f"its trial has failed, and it is undone: {failed.why}"
-        self._reject(
+        self._record_refusal(
             replace(files, diagnostics=()),
             Validation(refusal, END_HOLD, reasons=(*self.hold_reasons(files), *self.waived)),
         )

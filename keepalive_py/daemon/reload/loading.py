@@ -150,7 +150,7 @@ class LoadedConfig:
         return EXIT_CONFIG if self.files and not self.lacks_a_file else EXIT_NO_CONFIG
 
 
-class NamedToDisk:
+class StallReportingSource:
     """A `Source` that names each file to `disk` while it reads it."""
 
     def __init__(self, source: Source) -> None:
@@ -212,14 +212,14 @@ def read_recorded(
         main = main_of(options, source)
         extra = options.extra_file
         inputs = source.inputs if isinstance(source, Rendered) else None
-        recorder = RecordingSource(NamedToDisk(source))
+        recorder = RecordingSource(StallReportingSource(source))
     else:
         source = SnapshotSource(capture)
         main = capture.main
         extra = capture.extra
         inputs = capture.inputs
         recorder = RecordingSource(source)
-    loaded = mapped(parsed(options, recorder, main, extra, known=known), source)
+    loaded = mapped(parse(options, recorder, main, extra, known=known), source)
     warnings = list(map(encode_mistake, source.warnings)) if isinstance(source, Rendered) else []
     # A saved configuration is not rendered again, so restore the warnings about its template's values. The
     # next reload needs them to tell old mistakes from new ones.
@@ -342,8 +342,8 @@ def vet_again(before: LoadedConfig) -> LoadedConfig:
     """Return the same configuration with the scripts and keys that can be used now."""
     assert before.unvetted is not None
     after = vet_on_host(before.unvetted, before.refused_scripts, before.config)
-    kept = ("files", "watched", "begun", "capture", "generation", "instead_of", "why")
-    return dataclasses.replace(after, **{name: getattr(before, name) for name in kept})
+    unchanged_fields = ("files", "watched", "begun", "capture", "generation", "instead_of", "why")
+    return dataclasses.replace(after, **{name: getattr(before, name) for name in unchanged_fields})
 
 
 def vet_on_host(
@@ -479,7 +479,7 @@ def read(options: Options, known: KnownBlocks | None = None) -> Loaded:
     """Load without looking at scripts."""
     source = source_of(options)
     main = main_of(options, source)
-    return mapped(parsed(options, source, main, options.extra_file, known=known), source)
+    return mapped(parse(options, source, main, options.extra_file, known=known), source)
 
 
 def read_with_places(options: Options) -> tuple[Loaded, SettingSources, Callable[[Span], Span]]:
@@ -488,7 +488,7 @@ def read_with_places(options: Options) -> tuple[Loaded, SettingSources, Callable
 
     source = source_of(options)
     written = SettingSources()
-    loaded = parsed(options, source, main_of(options, source), options.extra_file, written)
+    loaded = parse(options, source, main_of(options, source), options.extra_file, written)
     return (
         mapped(loaded, source),
         written,
@@ -496,7 +496,7 @@ def read_with_places(options: Options) -> tuple[Loaded, SettingSources, Callable
     )
 
 
-def parsed(
+def parse(
     options: Options,
     source: Source,
     main: str,

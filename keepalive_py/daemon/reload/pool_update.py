@@ -45,7 +45,7 @@ class PoolUpdate:
         self._running = running
         self._load = load
         self._pools = pools
-        self._state = state_directory(options).path
+        self._state_path = state_directory(options).path
 
     def load(self) -> LoadedConfig | None:
         """Return the configuration with all pools that it accepts; None if nothing changes."""
@@ -56,7 +56,7 @@ class PoolUpdate:
         pools = self._changed_pools()
         if not pools:
             return None
-        loaded, why = self._try(pools)
+        loaded, why = self._load_with(pools)
         if not why:
             return loaded
         if len(pools) == 1:
@@ -65,7 +65,7 @@ class PoolUpdate:
         # A bad server must not keep the other pools from changing, so add the pools one by one.
         accepted: set[str] = set()
         for pool in sorted(pools):
-            attempt, why = self._try({*accepted, pool})
+            attempt, why = self._load_with({*accepted, pool})
             if why:
                 self.refused[pool] = why
             else:
@@ -87,7 +87,7 @@ class PoolUpdate:
             pools |= {pool for pool in {*before, *values} if before.get(pool) != values.get(pool)}
         return pools
 
-    def _try(self, pools: set[str]) -> tuple[LoadedConfig | None, str]:
+    def _load_with(self, pools: set[str]) -> tuple[LoadedConfig | None, str]:
         """Load with the new servers of these pools. Return the result, which is None if nothing changes, and
         the reason for a refusal or ""."""
         running = self._running
@@ -108,7 +108,7 @@ class PoolUpdate:
         # `--max-removals` guards against mistakes in an edit, and does not apply to registered servers.
         if why := validate_reload(replace(self._options, max_removals=None), running, loaded).refusal:
             return None, why
-        included = (path for path in loaded.files if is_pool_file(path, self._state))
+        included = (path for path in loaded.files if is_pool_file(path, self._state_path))
         # Only the pools have changed, so keep what describes the reading and the origin of the running
         # configuration.
         return replace(
@@ -126,7 +126,7 @@ class PoolUpdate:
         texts = dict(capture.texts)
         matches = dict(capture.matches)
         for pattern in capture.matches:
-            if not is_pool_file(pattern, self._state):
+            if not is_pool_file(pattern, self._state_path):
                 continue
             directory, name = os.path.split(pattern)
             files = {

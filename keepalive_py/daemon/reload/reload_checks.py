@@ -97,7 +97,7 @@ def validate_reload(
     options: Options,
     running: LoadedConfig | None,
     new: LoadedConfig,
-    known: Sequence[Reason] = (),
+    caller_reasons: Sequence[Reason] = (),
     *,
     is_confirmed: bool = False,
     shown: Collection[Reason] | None = None,
@@ -105,7 +105,8 @@ def validate_reload(
 ) -> Validation:
     """Tell whether `new` may replace `running`. If nothing runs, every loss counts as new.
 
-    - `known` are the reasons that the caller has found: those from holds (`holds`) and from components.
+    - `caller_reasons` are the reasons that the caller has found: those from holds (`holds`) and from
+      components.
     - `shown` are the reasons of the last refusal. `is_confirmed` accepts only these, or all if `shown` is
       None.
     - With `is_start` a new process will run the configuration, so any setting can change.
@@ -119,14 +120,14 @@ def validate_reload(
     if new.config is None or (not has_run and start_blocker(options, new)):
         return Validation(start_blocker(options, new), CORRECT, is_final=True)
 
-    collected = list(known)
+    collected = list(caller_reasons)
     if not is_start:
-        collected += _against_a_reload(running, new)
+        collected += _reload_only_reasons(running, new)
     pending = None if has_run else removal_limit_exceeded(options, running, new)
     if pending is not None:
         collected.append(Reason(ReasonKind.REMOVALS, str(pending), pending.digest))
     if not has_run:
-        collected += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_losses(running, new)))
+        collected += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_ignored_settings(running, new)))
 
     # Sort the reasons by the order of `ReasonKind`. An outage never refuses a reload by itself: it only
     # changes the remedy below.
@@ -141,29 +142,29 @@ def validate_reload(
 
     # Decide whether a confirmation overrides the reasons, and otherwise choose the wording of the refusal.
     has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
-    verdict = Validation(_in_one_line(reasons), reasons=reasons)
-    if not verdict.kinds.isdisjoint(FINAL_KINDS):
-        remedy = "fix the cause, and reload" if ReasonKind.BLOCKER in verdict.kinds else ""
-        return replace(verdict, remedy=remedy, is_final=True, is_confirmed=has_consent)
+    validation = Validation(_in_one_line(reasons), reasons=reasons)
+    if not validation.kinds.isdisjoint(FINAL_KINDS):
+        remedy = "fix the cause, and reload" if ReasonKind.BLOCKER in validation.kinds else ""
+        return replace(validation, remedy=remedy, is_final=True, is_confirmed=has_consent)
     if has_consent:
         return Validation(reasons=reasons)
-    if verdict.kinds == {ReasonKind.REMOVALS}:
+    if validation.kinds == {ReasonKind.REMOVALS}:
         refusal = f"{pending}: apply it with `keepalive-ctl reload --confirm`"
         return Validation(refusal, pending=pending, reasons=reasons)
     if has_run:
-        return replace(verdict, remedy="fix the cause, or choose another generation")
-    outages = [reason.text for reason in known if reason.kind is ReasonKind.OUTAGE]
-    remedy = _remedy(verdict.kinds, outages)
+        return replace(validation, remedy="fix the cause, or choose another generation")
+    outages = [reason.text for reason in caller_reasons if reason.kind is ReasonKind.OUTAGE]
+    remedy = _remedy(validation.kinds, outages)
     if is_confirmed:
         remedy = f"the last refusal did not show all of this: {remedy}"
     errors = _new_errors(running, new)
-    refusal = verdict.refusal
+    refusal = validation.refusal
     if errors and reasons[0].kind is ReasonKind.LOSS:
         refusal = f"{len(errors)} new error(s), the first: {refusal}"
     return Validation(refusal, remedy, reasons=reasons)
 
 
-def _against_a_reload(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
+def _reload_only_reasons(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
     """Yield the reasons that a start does not have."""
     assert running.config is not None
     assert new.config is not None
@@ -224,20 +225,20 @@ def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
         if diagnostic.severity is not Severity.NOTE or diagnostic.code == "no-effect"
     ]
     known = set(running.remarks)
-    remarks = [remark for remark in new.remarks if remark not in known]
-    return [*map(_with_hint, shown), *remarks, *rule_notes(new.config)]
+    notes = [note for note in new.remarks if note not in known]
+    return [*map(_with_hint, shown), *notes, *rule_notes(new.config)]
 
 
-def start_blocker(options: Options, ready: LoadedConfig) -> str:
-    """Return why a daemon cannot start with `ready`; "" if it can."""
-    if ready.config is None or ready.lacks_a_file:
-        fatal = [diagnostic for diagnostic in ready.diagnostics if diagnostic.exit_class in FATAL_CLASSES]
+def start_blocker(options: Options, loaded: LoadedConfig) -> str:
+    """Return why a daemon cannot start with `loaded`; "" if it can."""
+    if loaded.config is None or loaded.lacks_a_file:
+        fatal = [diagnostic for diagnostic in loaded.diagnostics if diagnostic.exit_class in FATAL_CLASSES]
         # An error that keepalived survives, such as a misspelt block, can be the cause of the fatal one.
-        causes = [*ready.errors[:1], *fatal[:1]] or ready.diagnostics[:1]
+        causes = [*loaded.errors[:1], *fatal[:1]] or loaded.diagnostics[:1]
         lines = "; ".join(dict.fromkeys(map(_with_hint, causes)))
-        return ready.why or f"there is no configuration to run: {lines}".removesuffix(": ")
-    if options.strict and ready.errors:
-        return f"{len(ready.errors)} error(s) with --strict, the first: {_with_hint(ready.errors[0])}"
+        return loaded.why or f"there is no configuration to run: {lines}".removesuffix(": ")
+    if options.strict and loaded.errors:
+        return f"{len(loaded.errors)} error(s) with --strict, the first: {_with_hint(loaded.errors[0])}"
     return ""
 
 
@@ -245,7 +246,7 @@ def _with_hint(diagnostic: Diagnostic) -> str:
     return ": ".join(filter(None, (log.diagnostic_line(diagnostic), diagnostic.label)))
 
 
-def _at(where: Span | None, text: str) -> str:
+def _with_location(where: Span | None, text: str) -> str:
     return text if where is None else f"({where.file}: Line {where.line}) {text}"
 
 
@@ -254,7 +255,7 @@ def _new_errors(running: LoadedConfig, new: LoadedConfig) -> list[str]:
     return [_with_hint(loss) for loss in losses if loss.severity is Severity.ERROR]
 
 
-def _losses(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
     """Yield what `new` would lose and `running` does not, the likeliest cause first."""
     assert running.config is not None
     assert new.config is not None
@@ -269,15 +270,17 @@ def _losses(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
             lost_file = path
     yield from map(_with_hint, losses)
     disabled = set(running.disabled)
-    yield from (f"a check would be lost: {remark}" for remark in new.disabled if remark not in disabled)
+    yield from (f"a check would be lost: {note}" for note in new.disabled if note not in disabled)
     # Something that the host lacks is a loss only if the running configuration does not name it too.
     named = {(reference.kind, reference.name) for reference in running.references}
     for reference in new.references:
         if reference.lack and (reference.kind, reference.name) not in named:
             user = f" ({reference.user})" if reference.user else ""
-            yield _at(reference.where, f"the {reference.kind} {reference.name}{user} {reference.lack}")
+            yield _with_location(
+                reference.where, f"the {reference.kind} {reference.name}{user} {reference.lack}"
+            )
     for where, change in changes_by_absence(running.config, new.config, new.capture.texts, lost_file):
-        yield _at(where, change)
+        yield _with_location(where, change)
 
 
 def _has_settings(text: bytes) -> bool:
@@ -285,11 +288,11 @@ def _has_settings(text: bytes) -> bool:
 
 
 def removal_limit_exceeded(
-    options: Options, before: LoadedConfig, ready: LoadedConfig
+    options: Options, before: LoadedConfig, loaded: LoadedConfig
 ) -> PendingReload | None:
     """Return what needs a confirmation because of `--max-removals`; None if nothing does."""
     limit = options.max_removals
-    if limit is None or before.config is None or ready.config is None:
+    if limit is None or before.config is None or loaded.config is None:
         return None
-    removed = removals(before.config, ready.config)
-    return PendingReload(ready.capture.digest, removed, limit) if removed.share > limit else None
+    removed = removals(before.config, loaded.config)
+    return PendingReload(loaded.capture.digest, removed, limit) if removed.share > limit else None

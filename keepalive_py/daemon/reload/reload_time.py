@@ -82,7 +82,9 @@ class ReloadTimeFile(Component):
         else:
             remedy = "write a future time to it, or remove it"
             failure = Problem("reload_time_unusable", "no reload is scheduled", self._path, remedy=remedy)
-            await self._condition.keep(lambda: self._look(failure), failure, every=POLL_INTERVAL, waits=False)
+            await self._condition.keep(
+                lambda: self._poll_for_problems(failure), failure, every=POLL_INTERVAL, waits=False
+            )
 
     def set_file(self, path: str | None, *, repeat: bool) -> None:
         if path != self._path:
@@ -90,7 +92,7 @@ class ReloadTimeFile(Component):
         self._path = path
         self._repeat = repeat
 
-    async def _look(self, failure: Problem) -> list[Problem]:
+    async def _poll_for_problems(self, failure: Problem) -> list[Problem]:
         """Poll once, and return `failure` with its evidence if the file names no usable time."""
         self.poll()
         return [replace(failure, evidence=self._error)] if self._error else []

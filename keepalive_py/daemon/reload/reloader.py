@@ -1,6 +1,6 @@
 """The steps of a reload: load a configuration, validate it, apply it, roll it back.
 
-`life_cycle` calls them, and decides their order. A plain reload is `read`, `verdict`, `apply`, `verify`,
+`life_cycle` calls them, and decides their order. A plain reload is `read`, `validate`, `apply`, `verify`,
 `save` and `report_complete`.
 """
 
@@ -54,8 +54,8 @@ MAX_LOGGED: Final = 20  # changes of a reload in the log
 class Reloader:
     """The owner of the running configuration.
 
-    A node that runs only VRRP has no load balancer. The callback `grow_for` creates it when a configuration
-    needs it, and then calls `use`.
+    A node that runs only VRRP has no load balancer. The callback `ensure_assembly_for` creates it when a
+    configuration needs it, and then calls `use`.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Reloader:
         options: Options,
         running: RunningConfig,
         basic: BasicParts,
-        grow_for: Callable[[Config], Awaitable[None]],
+        ensure_assembly_for: Callable[[Config], Awaitable[None]],
         history: ConfigHistory,
         load: Load,
         credentials: ScriptCredentials,
@@ -85,10 +85,10 @@ class Reloader:
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
         self._live_pools: LivePools | None = None
-        self._pools: PoolTexts | None = None  # the latest from `offer_pools`; the disk may be older
+        self._offered_pools: PoolTexts | None = None  # the latest from `offer_pools`; the disk may be older
         self._balancer: LoadBalancer | None = None
-        self._reloads = 0  # counted here until there is a load balancer, whose statistics take over
-        self._grow_for = grow_for
+        self._reload_count = 0  # counted here until there is a load balancer, whose statistics take over
+        self._ensure_assembly_for = ensure_assembly_for
         self._event_log = basic.event_log
         self._watch = basic.watch
         self._credentials = credentials
@@ -96,7 +96,7 @@ class Reloader:
         self._flag_file = flag_file
         self._outputs = OutputFiles()
         self._log_file = Condition()  # reports and retries a failure to reopen the log
-        self.left_out = LeftOut(running, self._complete)
+        self.left_out = LeftOut(running, self._restore_left_out)
         self.other_work = ProcessorClock()  # the processor time that is not spent on reloads
 
     def use(self, components: Components, balancer: LoadBalancer, live_pools: LivePools) -> None:
@@ -104,7 +104,7 @@ class Reloader:
         self.components = components
         self._balancer = balancer
         self._live_pools = live_pools
-        balancer.statistics.reloads += self._reloads
+        balancer.statistics.reloads += self._reload_count
 
     @contextlib.asynccontextmanager
     async def changing(self) -> AsyncIterator[None]:
@@ -113,7 +113,7 @@ class Reloader:
             with self.other_work.stopped():
                 yield
 
-    async def _complete(self, before: LoadedConfig, after: LoadedConfig) -> None:
+    async def _restore_left_out(self, before: LoadedConfig, after: LoadedConfig) -> None:
         """Replace `before` with `after`, the same configuration with scripts or keys that were unusable
         earlier.
 
@@ -122,7 +122,7 @@ class Reloader:
         async with self.lock:
             if self.running.loaded is not before or after.config is None:
                 return
-            reasons = await self._review(after.config)
+            reasons = await self._ask_components(after.config)
             warnings = (ReasonKind.BEHAVES_DIFFERENTLY, ReasonKind.OUTAGE)
             why = "; ".join(reason.text for reason in reasons if reason.kind not in warnings)
             if why:
@@ -156,14 +156,14 @@ class Reloader:
         saved.
         """
         async with self.lock:
-            self._pools = pools
+            self._offered_pools = pools
             self.is_reloading = True
             try:
                 update = PoolUpdate(self.options, self.running.loaded, self.load_config, pools)
                 with loading_config():
                     loaded = await disk.run_reader(update.load)
                 if loaded is not None:
-                    config = await self._with_servers(loaded, is_reload=False)
+                    config = await self._fill_pools(loaded, is_reload=False)
                     self._credentials.replace(loaded.policy)
                     await self.change_pools(loaded, config)
                     self._report_running()
@@ -179,7 +179,7 @@ class Reloader:
         """
         change = PoolChange.between(self.running.config, config)
         if change is None or self._balancer is None:
-            await self._log_changes(loaded)
+            await self._record_changes(loaded)
             await self._reconfigure(loaded, config, is_pool_change=True)
             if self._balancer is not None:
                 await self._balancer.save_owned(config)
@@ -218,9 +218,9 @@ class Reloader:
         """Return the configuration with the latest servers from `offer_pools`, which may be newer than the
         disk.
         """
-        if self._pools is None or loaded.config is None or "cluster" not in loaded.config.extensions:
+        if self._offered_pools is None or loaded.config is None or "cluster" not in loaded.config.extensions:
             return loaded
-        return with_pools(self.options, loaded, self.load_config, self._pools)
+        return with_pools(self.options, loaded, self.load_config, self._offered_pools)
 
     async def with_present_pools(self, loaded: LoadedConfig) -> LoadedConfig:
         """Return a configuration that was loaded earlier, with the servers that are registered now."""
@@ -245,7 +245,7 @@ class Reloader:
     def shared_text(self, shared: SharedFile) -> SharedText:
         return SharedText(shared, self.options, self.running.loaded, self.history, self.load_config)
 
-    async def verdict(
+    async def validate(
         self,
         loaded: LoadedConfig,
         *,
@@ -263,15 +263,15 @@ class Reloader:
         evaluate = partial(
             validate_reload, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown
         )
-        verdict = await asyncio.to_thread(evaluate, holds)
-        if loaded.config is None or verdict.is_final:
-            return verdict
-        reasons = await self._review(loaded.config)
-        return await asyncio.to_thread(evaluate, (*holds, *reasons)) if reasons else verdict
+        validation = await asyncio.to_thread(evaluate, holds)
+        if loaded.config is None or validation.is_final:
+            return validation
+        reasons = await self._ask_components(loaded.config)
+        return await asyncio.to_thread(evaluate, (*holds, *reasons)) if reasons else validation
 
-    async def _review(self, config: Config) -> list[Reason]:
+    async def _ask_components(self, config: Config) -> list[Reason]:
         try:
-            await self._grow_for(config)
+            await self._ensure_assembly_for(config)
         except ProgramReplaced as error:
             return [Reason(ReasonKind.NEEDS_RESTART, str(error))]
         except KeepaliveError as error:
@@ -283,7 +283,7 @@ class Reloader:
         writer = self._balancer.writer if self._balancer else None
         known_errors = set(writer.step_error_log.logged) if writer else set()
         self.verified = None
-        await self._log_changes(loaded)
+        await self._record_changes(loaded)
         await self.activate(loaded)
         return writer.step_error_log.first_new(known_errors) if writer else ""
 
@@ -291,7 +291,7 @@ class Reloader:
         if self._balancer is not None and self.options.rollback:
             self.verified = await _verify_table(self._balancer.writer)
 
-    async def go_back(self, previous: LoadedConfig, applied_at: float | None = None) -> None:
+    async def roll_back(self, previous: LoadedConfig, applied_at: float | None = None) -> None:
         """Run an earlier configuration again, from memory and without validation. The files stay."""
         await self.apply(await self.with_present_pools(previous))
         self.applied_at = applied_at or self.applied_at
@@ -306,7 +306,7 @@ class Reloader:
         if path := self.options.log_file:
             self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
 
-    async def _log_changes(self, loaded: LoadedConfig) -> None:
+    async def _record_changes(self, loaded: LoadedConfig) -> None:
         """Log what a reload changes, and record the services of both configurations as ours."""
         previous = self.running.written
         config = loaded.config
@@ -321,13 +321,13 @@ class Reloader:
 
     async def activate(self, loaded: LoadedConfig) -> None:
         """Make `loaded` the running configuration. Returns when the table is as desired, or was refused."""
-        config = await self._with_servers(loaded, is_reload=True)
+        config = await self._fill_pools(loaded, is_reload=True)
         self._credentials.replace(loaded.policy)
         self._reopen_log()
         await self._reconfigure(loaded, config, is_pool_change=False)
         self._report_running()
 
-    async def _with_servers(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
+    async def _fill_pools(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
         if self._live_pools is not None:
             return await self._live_pools.fill(loaded, is_reload=is_reload)
         assert loaded.config is not None
@@ -340,13 +340,13 @@ class Reloader:
                 await self._balancer.reload(loaded, config, is_pool_change=is_pool_change)
             else:
                 self.running.replace(loaded)
-                self._reloads += 1
+                self._reload_count += 1
             self.applied_at = time.time()
         # Between `prepare` and `configure` the components keep their last results, so `configure` must follow
         # even after an error.
         finally:
             await self.components.configure(self.running.config)
-        await self._event_log.write_down()
+        await self._event_log.render_all()
 
     # ------------------------------------------------------------ reports
 
@@ -354,13 +354,13 @@ class Reloader:
         log.info("Reload complete")
         self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
 
-    def report_refusal(self, verdict: Validation) -> None:
-        why = verdict.refusal
-        pending = verdict.pending
+    def report_refusal(self, validation: Validation) -> None:
+        why = validation.refusal
+        pending = validation.pending
         kind, text = "reload_refused", "Reload refused"
         if pending is not None:
             kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
-        line = f"{text}, the running configuration stays: {why}; {verdict.remedy}".removesuffix("; ")
+        line = f"{text}, the running configuration stays: {why}; {validation.remedy}".removesuffix("; ")
         log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
         self._systemd.ready(f"{text.lower()}: {why}")
         self._event_log.record(kind, f"{text}: {why}", reason="configuration")

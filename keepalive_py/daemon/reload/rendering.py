@@ -114,27 +114,27 @@ def main() -> None:
 def _encode(result: Rendered) -> dict[str, Any]:
     """Build the reply. Many rendered lines come from the same place in the template, so `places` has each
     place once, and `lines` has an index into it for each line."""
-    places = {origin: index for index, origin in enumerate(dict.fromkeys(result.places))}
-    lines = [places[origin] for origin in result.places]
+    origins = {origin: index for index, origin in enumerate(dict.fromkeys(result.places))}
+    lines = [origins[origin] for origin in result.places]
     return {
         "text": result.text,
         "files": result.files,
         "error": result.error and encode_mistake(result.error),
         "warnings": list(map(encode_mistake, result.warnings)),
-        "places": list(places),
+        "places": list(origins),
         "lines": lines,
     }
 
 
 def _decode(main: str, reply: dict[str, Any]) -> Rendered:
-    places = [origin and tuple(origin) for origin in reply["places"]]
+    origins = [origin and tuple(origin) for origin in reply["places"]]
     error = reply["error"] and TemplateError(*reply["error"]).diagnostic()
     return Rendered(
         main,
         reply["text"],
         tuple(reply["files"]),
         error,
-        [places[index] for index in reply["lines"]],
+        [origins[index] for index in reply["lines"]],
         TemplateInputs(*reply["inputs"]) if "inputs" in reply else None,
         [TemplateError(*mistake).warning() for mistake in reply.get("warnings", ())],
     )

@@ -69,7 +69,8 @@ class SharedText:
     def load(self, files: LoadedConfig) -> LoadedConfig:
         """Return the configuration to run. `files` is the configuration on the disk.
 
-        The alternative to `files` is `alone`: the running configuration with only the shared file replaced.
+        The alternative to `files` is `shared_only`: the running configuration with only the shared file
+        replaced.
         """
         names = self.names_in(files, self._running)
         edit = self._holds.written(files.capture).edit_since(self._holds.written(self._running.capture))
@@ -77,18 +78,23 @@ class SharedText:
         # Use the disk if a trial will test it, or if no other file has been edited.
         if (self._gets_trial or names.issuperset(edit)) and not is_overwritten:
             return files
-        alone = self._load_alone(files.capture, names)
-        if alone.config is not None and alone.capture.digest == files.capture.digest:
+        shared_only = self._load_shared_only(files.capture, names)
+        if shared_only.config is not None and shared_only.capture.digest == files.capture.digest:
             return files
         # Also use the disk if the version is refused without the edits of the other files, and accepted with
         # them.
-        is_held = any(hold.state in BLOCKING for hold in self._holds.on(files.capture))
-        if not is_held and not is_overwritten and not self._fits(alone) and self._fits(files):
+        is_on_hold = any(hold.state in BLOCKING for hold in self._holds.on(files.capture))
+        if (
+            not is_on_hold
+            and not is_overwritten
+            and not self._would_be_accepted(shared_only)
+            and self._would_be_accepted(files)
+        ):
             return files
-        if alone.config is None:
-            return alone
-        watched = tuple(dict.fromkeys((*files.watched, *alone.watched)))
-        return replace(alone, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
+        if shared_only.config is None:
+            return shared_only
+        watched = tuple(dict.fromkeys((*files.watched, *shared_only.watched)))
+        return replace(shared_only, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
 
     def has_run(self, loaded: LoadedConfig) -> bool:
         """Return whether this node has run the same shared file before, with the same losses.
@@ -99,14 +105,14 @@ class SharedText:
         former = self._last_generation_with(loaded) if loaded.config is not None else None
         if former is None:
             return False
-        return self._losses(self._running, loaded).isdisjoint(self._losses(former, loaded))
+        return self._reasons_against(self._running, loaded).isdisjoint(self._reasons_against(former, loaded))
 
-    def _fits(self, loaded: LoadedConfig) -> bool:
+    def _would_be_accepted(self, loaded: LoadedConfig) -> bool:
         """Return whether a reload to `loaded` would be accepted."""
-        verdict = validate_reload(self._options, self._running, loaded)
-        return not verdict.refusal or (not verdict.is_final and self.has_run(loaded))
+        validation = validate_reload(self._options, self._running, loaded)
+        return not validation.refusal or (not validation.is_final and self.has_run(loaded))
 
-    def _losses(self, before: LoadedConfig, after: LoadedConfig) -> set[Reason]:
+    def _reasons_against(self, before: LoadedConfig, after: LoadedConfig) -> set[Reason]:
         """Return the reasons against a change from `before` to `after`."""
         return set(validate_reload(self._options, before, after, is_start=True).reasons)
 
@@ -125,11 +131,11 @@ class SharedText:
                 return self._load(self._options, snapshot)
         return None
 
-    def _load_alone(self, files: ConfigSnapshot, names: Collection[str]) -> LoadedConfig:
+    def _load_shared_only(self, files: ConfigSnapshot, names: Collection[str]) -> LoadedConfig:
         """Load the running configuration with only the shared file replaced. `names` are its paths."""
         content = self._content
         options = self._options
-        snapshot = self._with_further_files(files, names)
+        snapshot = self._running_plus_new_files(files, names)
         inputs = snapshot.inputs
         if inputs is None or options.template is None or inputs.texts.keys().isdisjoint(names):
             snapshot = replace(snapshot, texts={**snapshot.texts, **dict.fromkeys(names, content)})
@@ -142,20 +148,20 @@ class SharedText:
             snapshot = replace(snapshot, texts={**snapshot.texts, snapshot.main: text}, inputs=result.inputs)
         return self._load(options, snapshot, self._running.known or KnownBlocks())
 
-    def _with_further_files(self, files: ConfigSnapshot, names: Collection[str]) -> ConfigSnapshot:
+    def _running_plus_new_files(self, files: ConfigSnapshot, names: Collection[str]) -> ConfigSnapshot:
         """Return the running snapshot, plus the files on the disk that it does not have.
 
         The new text may include files that the running text did not. Where both have a file or a pattern, the
         running snapshot wins, except that a pattern also gains the shared file itself (`names`).
         """
         running = self._running.capture
-        further = {path: text for path, text in files.texts.items() if path not in running.problems}
+        disk_texts = {path: text for path, text in files.texts.items() if path not in running.problems}
         matches = dict(files.matches)
         for pattern, paths in running.matches.items():
             added = [path for path in matches.get(pattern, ()) if path in names and path not in paths]
             matches[pattern] = tuple(sorted((*paths, *added))) if added else paths
         problems = {**files.problems, **running.problems}
-        return replace(running, texts={**further, **running.texts}, problems=problems, matches=matches)
+        return replace(running, texts={**disk_texts, **running.texts}, problems=problems, matches=matches)
 
 
 def has_text(capture: ConfigSnapshot, path: str, content: bytes) -> bool:

@@ -164,14 +164,14 @@ class BalancerProblems(Component):
             yield Problem("config_on_hold", what, "", holds[0].summary, remedy)
         if rejected is None:
             return
-        verdict = rejected.verdict
-        if verdict.pending is not None:
+        validation = rejected.verdict
+        if validation.pending is not None:
             what = "the last reload waits for confirmation"
-            yield Problem("reload_pending", what, "", verdict.refusal, "see keepalive-ctl config status")
+            yield Problem("reload_pending", what, "", validation.refusal, "see keepalive-ctl config status")
         else:
             what = "the last reload was refused, the previous configuration keeps running"
-            remedy = verdict.remedy or "correct the files, and reload"
-            yield Problem("reload_refused", what, "", verdict.refusal, remedy)
+            remedy = validation.remedy or "correct the files, and reload"
+            yield Problem("reload_refused", what, "", validation.refusal, remedy)
 
 
 def _has_vanished(path: str) -> bool:

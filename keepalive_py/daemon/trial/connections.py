@@ -41,11 +41,11 @@ class ConnectionReader:
         self._dataplane = dataplane
         self._max_entries: int | None = None  # set once a reading has taken too long
         # A cache for the present reading: the member of each path, or None if its connections are not wanted.
-        self._members: dict[object, Member | None] = {}
+        self._member_by_path: dict[object, Member | None] = {}
 
     def skip(self, session: Session) -> None:
         """Skip all further connections of this session's member in the present reading."""
-        self._members[path_of(session)] = None
+        self._member_by_path[path_of(session)] = None
 
     def read(
         self, services: ConfiguredServices, wanted: Collection[Member], *, synced_too: bool = False
@@ -57,14 +57,14 @@ class ConnectionReader:
         `synced_too` includes the connections that `lvs_sync_daemon` has copied from the master. They tell a
         backup who its clients would be, but not whether it could serve them.
         """
-        members = self._members = {}
+        member_by_path = self._member_by_path = {}
 
         def find_member(flow: conntrack.Flow | Session) -> Member | None:
             path = path_of(flow)
-            if path not in members:
+            if path not in member_by_path:
                 member = services.member_of(flow)
-                members[path] = member if member in wanted else None
-            return members[path]
+                member_by_path[path] = member if member in wanted else None
+            return member_by_path[path]
 
         if self._dataplane == IPVS:
             for session in kernel.read_ipvs(self._within_limits, synced_too=synced_too):
@@ -74,7 +74,7 @@ class ConnectionReader:
                 if member:
                     yield member, session
             return
-        longest_copy = kernel.copy_time()
+        max_replica_timeout = kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:
             for entry in self._within_limits(entries):
                 flow = conntrack.decode(entry, 0)
@@ -85,7 +85,7 @@ class ConnectionReader:
                     continue
                 session = kernel.session_of(flow, entry)
                 # A connection that was replicated from another node is no evidence about this node.
-                if not kernel.is_copy(entry, session, longest_copy):
+                if not kernel.is_copy(entry, session, max_replica_timeout):
                     yield member, session
 
     def _within_limits(self, entries: Iterable[T]) -> Iterator[T]:

@@ -34,7 +34,7 @@ class ServiceCounts:
     def __init__(self, balancer: LoadBalancer, describe_limits: DescribeLimits) -> None:
         self._balancer = balancer
         self._describe_limits = describe_limits
-        self._first: dict[ServiceKey, Counts] = {}
+        self._baselines: dict[ServiceKey, Counts] = {}
 
     async def read_connections(self) -> dict[Member, int]:
         """Return the connections that each server has now."""
@@ -68,8 +68,8 @@ class ServiceCounts:
             if block not in by_block:
                 by_block[block] = self._totals(services, block, keywords, counters)
             totals = by_block[block]
-            first = self._first.setdefault(key, totals)
-            result[key] = totals.since(first)
+            baseline = self._baselines.setdefault(key, totals)
+            result[key] = totals.since(baseline)
             await time_slice.checkpoint()
         return result
 
@@ -86,15 +86,16 @@ class ServiceCounts:
         """
         vs = services.config.virtual_servers[block]
         keys = (slot.service.key for slot in slots(vs, services.config, self._balancer.desired.fwmarks))
-        own = {key: counters[key] for key in keys if key in counters}
+        vs_counters = {key: counters[key] for key in keys if key in counters}
         limits = self._describe_limits(vs)
         return Counts(
             seconds=self._balancer.engine.clock(),
-            admitted=sum(counted.service.connections for counted in own.values()),
-            packets_in=sum(counted.service.packets_in for counted in own.values()),
-            packets_out=sum(counted.service.packets_out for counted in own.values()),
+            admitted=sum(counted.service.connections for counted in vs_counters.values()),
+            packets_in=sum(counted.service.packets_in for counted in vs_counters.values()),
+            packets_out=sum(counted.service.packets_out for counted in vs_counters.values()),
             dropped=sum(limits[keyword]["dropped_packets"] for keyword in keywords if keyword in limits),
-            is_full="uthreshold" in keywords and any(self._is_full(key, own[key]) for key in own),
+            is_full="uthreshold" in keywords
+            and any(self._is_full(key, vs_counters[key]) for key in vs_counters),
         )
 
     def _is_full(self, key: ServiceKey, counters: ServiceCounters) -> bool:

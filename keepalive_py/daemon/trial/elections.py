@@ -39,10 +39,10 @@ class Elections:
 
     def __init__(self) -> None:
         # The owners of each address before the change and now: MAC addresses, or THIS_NODE.
-        self._before: dict[Address, set[str]] = {}
+        self._owners_before: dict[Address, set[str]] = {}
         self._owners: dict[Address, set[str]] = {}
         self._instances: dict[Address, str] = {}  # the watched addresses, each with its instance
-        self._split_rounds = Counter[Address]()  # rounds in a row with an additional owner
+        self._split_brain_rounds = Counter[Address]()  # rounds in a row with an additional owner
         # Both times are seconds since the trial began.
         self._decided_at = 0.0  # by then each backup that hears no master has taken over
         self._asked_at = 0.0  # the last round of questions
@@ -50,7 +50,7 @@ class Elections:
     async def recall(self, config: Config) -> None:
         """Note the owners of the addresses before the change."""
         if addresses := _instances_by_address(config):
-            self._before = await asyncio.to_thread(find_owners, addresses)
+            self._owners_before = await asyncio.to_thread(find_owners, addresses)
 
     def choose(self, old: Config, new: Config) -> None:
         """Choose the addresses to watch: those of the instances that the edit can affect."""
@@ -72,7 +72,9 @@ class Elections:
         self._owners = await asyncio.to_thread(find_owners, self._instances)
         self._asked_at = age
         split = filter(self._has_new_owner, self._owners)
-        self._split_rounds = Counter({address: self._split_rounds[address] + 1 for address in split})
+        self._split_brain_rounds = Counter(
+            {address: self._split_brain_rounds[address] + 1 for address in split}
+        )
 
     def views(self) -> dict[Address, Election]:
         return {address: self._election(address) for address in self._instances}
@@ -82,10 +84,10 @@ class Elections:
         before.
         """
         owners = self._owners[address]
-        return THIS_NODE in owners and len(owners) > max(1, len(self._before.get(address, ())))
+        return THIS_NODE in owners and len(owners) > max(1, len(self._owners_before.get(address, ())))
 
     def _election(self, address: Address) -> Election:
-        rounds = self._split_rounds[address]
+        rounds = self._split_brain_rounds[address]
         rivals = self._owners[address] - {THIS_NODE} if rounds >= MIN_ROUNDS else ()
         return Election(
             instance=self._instances[address],
@@ -108,10 +110,10 @@ def find_owners(addresses: Collection[Address]) -> dict[Address, set[str]]:
                     link, source = subnet
                     questions.append(WhoHas(address, source.ip, link.name))
             prober.run((), 0, questions)
-            own = {link.mac for link in host.links.values()}
+            local_macs = {link.mac for link in host.links.values()}
             owners = {}
             for address, claims in prober.claims.items():
-                owners[address] = {claim.mac.hex(":") for claim in claims if claim.mac not in own}
+                owners[address] = {claim.mac.hex(":") for claim in claims if claim.mac not in local_macs}
                 if host.is_local(address):
                     owners[address].add(THIS_NODE)
             return owners

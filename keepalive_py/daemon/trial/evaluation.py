@@ -3,10 +3,10 @@
 A failure undoes the change on this node, and ends a rollout. Otherwise the same file would reach every node,
 and all of them would fail at the same moment.
 
-`trial.NodeTrial` calls `evaluate_change` with two views of the node. Each function `_of_...` yields the findings
-about one subject. A critical finding is a failure, and any other is reported as not verified. The *places* of
-a problem are its locations, such as services. A *retained* server stays in service although its pool no
-longer lists it.
+`trial.NodeTrial` calls `evaluate_change` with two views of the node. Each function `_of_...` yields the
+findings about one subject. A critical finding is a failure, and any other is reported as not verified. The
+*places* of a problem are its locations, such as services. A *retained* server stays in service although its
+pool no longer lists it.
 
 A rollback cures only what the change has caused. So these faults do not count:
 
@@ -46,8 +46,8 @@ RIVAL_TIME: Final = 25.0  # s in which VRRP itself notices a second master by it
 MIN_DROPPED: Final = 5  # attempts to connect; fewer may be those of one client
 LIMIT_TIME: Final = 2.0  # s over which a limit is evaluated at least, so that one burst does not decide
 MAX_NAMED: Final = 10  # places in one line
-# Kinds of the node's problems that `_of_problems` ignores. The rules for services evaluate the same faults more
-# exactly, because they know what the edit has changed.
+# Kinds of the node's problems that `_evaluate_problems` ignores. The rules for services evaluate the same
+# faults more exactly, because they know what the edit has changed.
 EVALUATED_BY_SERVICE: Final = frozenset({"no_server", "server_refuses", "clients_fail"})
 
 
@@ -104,19 +104,19 @@ def _with_names(problem: Problem, names: Mapping[str, set[str]]) -> Problem:
 
     `all_places` keeps the plain locations, because `expected_problem` is matched against them.
     """
-    places = sorted(
+    locations = sorted(
         problem.all_places, key=lambda location: (not problem.has_first_place(location), location)
     )
     labels = []
-    for location in places[:MAX_NAMED]:
-        own = sorted(names.get(service_in(location), ()))[:MAX_NAMED]
-        labels.append(f"{location} ({', '.join(own)})" if own else location)
-    more = f" and {len(places) - MAX_NAMED} more" if len(places) > MAX_NAMED else ""
+    for location in locations[:MAX_NAMED]:
+        service_names = sorted(names.get(service_in(location), ()))[:MAX_NAMED]
+        labels.append(f"{location} ({', '.join(service_names)})" if service_names else location)
+    more = f" and {len(locations) - MAX_NAMED} more" if len(locations) > MAX_NAMED else ""
     return replace(problem, where=", ".join(labels) + more, places=problem.all_places)
 
 
 def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    yield from _of_removed_services(before, after)
+    yield from _evaluate_removed_services(before, after)
     for key, service in after.services.items():
         old = before.services.get(key)
         if key in after.unaffected:
@@ -125,18 +125,18 @@ def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
         elif service.is_suspended or _awaits_first_checks(service, after):
             continue
         elif service.is_emptied:
-            yield from _of_emptied_service(key, old, service)
+            yield from _evaluate_emptied_service(key, old, service)
         else:
-            yield from _of_limits(key, service)
-            yield from _of_service(key, old, service, after.blind_spot)
+            yield from _evaluate_limits(key, service)
+            yield from _evaluate_active_service(key, old, service, after.blind_spot)
             if after.age >= LISTING_TIME and _newly_depends_on_retained(old, service):
-                yield from _of_listed_servers(key, service)
-    yield from _of_addresses(before, after)
-    yield from _of_elections(before, after)
-    yield from _of_sources(after)
-    yield from _of_problems(before, after)
+                yield from _evaluate_listed_servers(key, service)
+    yield from _evaluate_addresses(before, after)
+    yield from _evaluate_elections(before, after)
+    yield from _evaluate_sources(after)
+    yield from _evaluate_problems(before, after)
     if after.is_overdue:
-        yield from _of_open_verdicts(before, after)
+        yield from _evaluate_undecided_services(before, after)
 
 
 def _needs_time(before: NodeView, after: NodeView) -> bool:
@@ -159,12 +159,10 @@ def _needs_time(before: NodeView, after: NodeView) -> bool:
             return True
     if after.age >= VRRP_START_TIME:
         return False
-    return any(
-        _has_left_vrrp(before.addresses.get(address), held) for address, held in after.addresses.items()
-    )
+    return any(_has_left_vrrp(before.addresses.get(address), vip) for address, vip in after.addresses.items())
 
 
-def _of_open_verdicts(before: NodeView, after: NodeView) -> Iterator[Problem]:
+def _evaluate_undecided_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
     """Evaluate the services whose verdict is still open when the trial's time is over.
 
     A service that is heading for an outage fails the trial, because nobody would undo the change later. A
@@ -172,7 +170,7 @@ def _of_open_verdicts(before: NodeView, after: NodeView) -> Iterator[Problem]:
     pass.
     """
     served = {key.endpoint.address for key, old in before.services.items() if key.endpoint and old.is_up}
-    undecided = {address for address, held in after.addresses.items() if held.is_undecided} & served
+    undecided = {address for address, vip in after.addresses.items() if vip.is_undecided} & served
     waited = f"no verdict after {after.age:.0f} s"
     remedy = "correct its servers and health checks, or give the trial more time"
     for key, service in after.services.items():
@@ -205,11 +203,11 @@ def _unverified(what: str, where: object, evidence: str = "") -> Problem:
 # ---------------------------------------------------------------- services
 
 
-def _of_service(
+def _evaluate_active_service(
     key: ServiceKey, old: ServiceView | None, new: ServiceView, blind_spot: str
 ) -> Iterator[Problem]:
     if old is not None:
-        yield from _of_access_lists(key, new)
+        yield from _evaluate_access_lists(key, new)
     was_up = old is not None and old.is_up
     if was_up and not new.is_up:
         remedy = "correct its servers, health checks or quorum"
@@ -221,14 +219,14 @@ def _of_service(
         return
     if not was_up and not new.is_checked:
         return  # its servers begin in the pool, but no client has relied on them yet
-    old_servers = _predecessors(old, new)
+    old_servers = _servers_before(old, new)
     old_pools = {server.source for server in old.servers.values() if server.source} if old else set()
     new = _without_old_probe_failures(old_servers, new)
-    yield from _of_checks(key, old_servers, new)
-    yield from _of_new_servers(key, old_servers, new, old_pools, had_clients=was_up)
-    yield from _of_kept_servers(key, old_servers, new)
+    yield from _evaluate_checks(key, old_servers, new)
+    yield from _evaluate_new_servers(key, old_servers, new, old_pools, had_clients=was_up)
+    yield from _evaluate_existing_servers(key, old_servers, new)
     if new.is_changed and old is not None and was_up:
-        yield from _of_edited_pool(key, old, new)
+        yield from _evaluate_edited_pool(key, old, new)
     if new.is_changed and not _has_served(key, new):
         yield _unseen_service(key, new, blind_spot)
 
@@ -244,7 +242,9 @@ def _awaits_first_checks(service: ServiceView, view: NodeView) -> bool:
     return not service.servers or any(server.awaits_check for server in service.servers.values())
 
 
-def _of_emptied_service(key: ServiceKey, old: ServiceView | None, new: ServiceView) -> Iterator[Problem]:
+def _evaluate_emptied_service(
+    key: ServiceKey, old: ServiceView | None, new: ServiceView
+) -> Iterator[Problem]:
     if old is not None and old.is_up and old.connections:
         what = "has clients, and is left without a server that has a weight"
         remedy = "give a server a weight; to end the service, remove it, or first drain its servers"
@@ -262,7 +262,7 @@ def _describe_connections(count: int) -> str:
     return f"recent connections: {count}" if count < MAX_COUNTED else f"recent connections: at least {count}"
 
 
-def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
+def _evaluate_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
     """Evaluate the limits that the edit has lowered. Dropping a peak is their purpose and is only reported;
     dropping most clients is a failure.
     """
@@ -284,7 +284,7 @@ def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
         yield _unverified(f"no new connection was counted to try its lower {limits}", key)
 
 
-def _of_edited_pool(key: ServiceKey, old: ServiceView, new: ServiceView) -> Iterator[Problem]:
+def _evaluate_edited_pool(key: ServiceKey, old: ServiceView, new: ServiceView) -> Iterator[Problem]:
     """Report the edits that may be intended, but can harm clients although their handshakes complete."""
     for endpoint, server in old.servers.items():
         if endpoint not in new.servers and server.connections and not server.source:
@@ -331,7 +331,7 @@ def _newly_depends_on_retained(old: ServiceView | None, new: ServiceView) -> boo
     return old is not None and _has_only_retained_servers(new) and not _has_only_retained_servers(old)
 
 
-def _of_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
+def _evaluate_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
     """Fail a service that works only through retained servers, if all its listed servers are down.
 
     The retained servers hide a wrong pool from the clients, but only until their next deployment. A listed
@@ -344,7 +344,7 @@ def _of_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Proble
         yield _critical(Problem("quorum_lost", what, str(key), _check_failure(service), remedy))
 
 
-def _predecessors(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, ServerView]:
+def _servers_before(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, ServerView]:
     """Return the view from before the change for each server that existed then.
 
     A server that has only got another port counts as the same server.
@@ -354,12 +354,12 @@ def _predecessors(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, S
     removed = {
         endpoint.address: server for endpoint, server in old.servers.items() if endpoint not in new.servers
     }
-    predecessors = {}
+    old_servers = {}
     for endpoint in new.servers:
         former = old.servers.get(endpoint) or removed.get(endpoint.address)
         if former is not None:
-            predecessors[endpoint] = former
-    return predecessors
+            old_servers[endpoint] = former
+    return old_servers
 
 
 def _without_old_probe_failures(old: Mapping[Endpoint, ServerView], new: ServiceView) -> ServiceView:
@@ -394,9 +394,9 @@ def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> P
     return _unverified(what, key, blind_spot or "no probe could test the path to its servers")
 
 
-def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
-    """Evaluate changed access lists. Denying a few recent clients is their purpose and is only reported; denying
-    most of them is a failure.
+def _evaluate_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
+    """Evaluate changed access lists. Denying a few recent clients is their purpose and is only reported;
+    denying most of them is a failure.
     """
     if service.has_new_access_list and not service.clients:
         yield _unverified("its access lists have changed, and no recent client is known to try them", key)
@@ -409,7 +409,9 @@ def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]
     yield _critical(problem) if denies_most else problem
 
 
-def _of_checks(key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView) -> Iterator[Problem]:
+def _evaluate_checks(
+    key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView
+) -> Iterator[Problem]:
     """Report the servers that new or changed checks have taken down. That is no failure, because it costs no
     client while the quorum holds.
     """
@@ -439,7 +441,7 @@ def _evidence(server: ServerView) -> Evidence:
     return Evidence.WORKS if server.is_probe_answered else Evidence.UNKNOWN
 
 
-def _of_new_servers(
+def _evaluate_new_servers(
     key: ServiceKey,
     old: Mapping[Endpoint, ServerView],
     new: ServiceView,
@@ -467,7 +469,7 @@ def _of_new_servers(
                 yield replace(problem, remedy=remedy)
 
 
-def _of_kept_servers(
+def _evaluate_existing_servers(
     key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView
 ) -> Iterator[Problem]:
     """Evaluate the servers that existed before the change, and were not failing then.
@@ -518,26 +520,28 @@ def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Pr
     return _critical(Problem("handshakes_fail", what, str(key), evidence, remedy))
 
 
-def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
+def _evaluate_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
     """Evaluate the services that the edit removes.
 
     A removal is usually intended, and is only reported. But a typo in the address, port or protocol also
     looks like a removal. So it is a failure if the service has clients, and a new service looks like its
     successor.
     """
-    added: dict[object, list[ServiceKey]] = {}  # the new services, by their name and by their `_traits`
+    added: dict[
+        object, list[ServiceKey]
+    ] = {}  # the new services, by their name and by their `_server_identities`
     for key, service in after.services.items():
         if key not in before.services:
             added.setdefault(service.name, []).append(key)
             for endpoint, server in service.servers.items():
-                for trait in _traits(key, endpoint, server):
-                    added.setdefault(trait, []).append(key)
+                for identity in _server_identities(key, endpoint, server):
+                    added.setdefault(identity, []).append(key)
     for key, service in before.services.items():
         if key in after.services:
             continue
-        successor = _find_successor(key, service, added) if service.connections else None
-        if successor is not None:
-            what = f"has clients, and the file turns it into {successor}"
+        replacement = _find_replacement(key, service, added) if service.connections else None
+        if replacement is not None:
+            what = f"has clients, and the file turns it into {replacement}"
             remedy = "correct its first line; or add the new service first, and remove this one later"
             yield _critical(Problem("service_moved", what, str(key), _describe_clients(service), remedy))
         elif service.connections or service.clients:
@@ -546,7 +550,7 @@ def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]
             yield _unverified("is removed, and no client of it was seen", key, before.blind_spot)
 
 
-def _find_successor(
+def _find_replacement(
     key: ServiceKey, service: ServiceView, added: Mapping[object, list[ServiceKey]]
 ) -> ServiceKey | None:
     """Return the new service that has the removed service's name, or more than half of its servers."""
@@ -554,14 +558,16 @@ def _find_successor(
         return added[service.name][0]
     shared = Counter[ServiceKey]()
     for endpoint, server in service.servers.items():
-        shared.update({new for trait in _traits(key, endpoint, server) for new in added.get(trait, ())})
+        shared.update(
+            {new for identity in _server_identities(key, endpoint, server) for new in added.get(identity, ())}
+        )
     for candidate, count in shared.most_common(1):
         if 2 * count > len(service.servers):
             return candidate
     return None
 
 
-def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator[object]:
+def _server_identities(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator[object]:
     """Yield the keys by which a server is recognized after a typo in the first line of its service."""
     yield endpoint
     # With DR and TUN the server's port follows that of the service, so a typo in the port changes the
@@ -573,7 +579,7 @@ def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator
 # ---------------------------------------------------------------- addresses
 
 
-def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
+def _evaluate_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
     """Report the virtual addresses that the node has lost.
 
     An address's `blocker` says why this node could not serve it. `is_exclusive` means that one node serves
@@ -644,7 +650,7 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 yield _unverified("is new, and in no `prefix` or vrrp_instance", f"VIP {address}")
 
 
-def _of_elections(before: NodeView, after: NodeView) -> Iterator[Problem]:
+def _evaluate_elections(before: NodeView, after: NodeView) -> Iterator[Problem]:
     for address, election in after.elections.items():
         where = f"vrrp_instance {election.instance}"
         if election.rivals:
@@ -697,7 +703,7 @@ def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
 # ---------------------------------------------------------------- problems
 
 
-def _of_sources(after: NodeView) -> Iterator[Problem]:
+def _evaluate_sources(after: NodeView) -> Iterator[Problem]:
     """Evaluate the changed name servers and members of etcd that have not answered (`sources`)."""
     for location, failure in after.unanswered.items():
         if failure is not None and (after.age >= ANSWER_TIME or after.is_overdue):
@@ -708,7 +714,7 @@ def _of_sources(after: NodeView) -> Iterator[Problem]:
             )
 
 
-def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
+def _evaluate_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
     problems = list(_new_critical_problems(before.problems, after.problems))
     unaffected = set(map(str, after.unaffected)) if problems else set()
     for problem in problems:
@@ -719,18 +725,18 @@ def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
 
 
 def _new_critical_problems(before: Iterable[Problem], after: Iterable[Problem]) -> Iterator[Problem]:
-    known_places: set[tuple[str, str]] = set()
+    known_locations: set[tuple[str, str]] = set()
     # A location can be a line of the file, which an edit moves. So a problem also counts as old if its kind,
     # its evidence and its number of locations are the same.
     known_evidence = set()
     for problem in before:
         if problem.severity is Severity.CRITICAL:
-            known_places.update((problem.kind, location) for location in problem.all_places)
+            known_locations.update((problem.kind, location) for location in problem.all_places)
             known_evidence.add((problem.kind, problem.evidence, len(problem.all_places)))
     for problem in after:
         if problem.severity is not Severity.CRITICAL or problem.kind in EVALUATED_BY_SERVICE:
             continue
         if problem.evidence and (problem.kind, problem.evidence, len(problem.all_places)) in known_evidence:
             continue
-        if any((problem.kind, location) not in known_places for location in problem.all_places):
+        if any((problem.kind, location) not in known_locations for location in problem.all_places):
             yield problem

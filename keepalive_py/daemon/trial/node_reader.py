@@ -91,7 +91,7 @@ class ServiceReader:
     def __init__(self, traffic: Traffic, clients: Mapping[ServiceKey, Collection[Address]]) -> None:
         self._traffic = traffic
         self._clients = clients
-        self._pooled: set[Member] = set()  # the servers that were in the pool at some reading
+        self._were_in_pool: set[Member] = set()  # the servers that were in the pool at some reading
         self._were_down: set[ServiceKey] = set()
 
     async def read(
@@ -110,24 +110,26 @@ class ServiceReader:
         views = {}
         time_slice = TimeSlice()
         for key, blocks in configured.blocks.items():
-            own = [states[block] for block in blocks]
+            service_states = [states[block] for block in blocks]
             servers = {
                 endpoint: self._server((key, endpoint), server, states[server.block].servers[server.position])
                 for endpoint, server in configured.servers[key].items()
             }
-            is_up = any(map(_is_up, own))
+            is_up = any(map(_is_up, service_states))
             if not is_up:
                 self._were_down.add(key)
             views[key] = ServiceView(
                 servers=servers,
-                name=next((state.vs.name for state in own if state.vs.name), ""),
+                name=next((state.vs.name for state in service_states if state.vs.name), ""),
                 is_changed=key in changes.services,
                 is_up=is_up,
                 was_down=key in self._were_down,
-                is_emptied=all(_is_emptied(state.vs) for state in own),
-                is_suspended=all(state.suspended for state in own),
-                is_checked=not any(state in unchecked for state in own),
-                is_about_to_fail=all(state in unchecked and _is_about_to_fail(state) for state in own),
+                is_emptied=all(_is_emptied(state.vs) for state in service_states),
+                is_suspended=all(state.suspended for state in service_states),
+                is_checked=not any(state in unchecked for state in service_states),
+                is_about_to_fail=all(
+                    state in unchecked and _is_about_to_fail(state) for state in service_states
+                ),
                 counts=counts.get(key, Counts()),
                 lowered_limits=changes.lowered_limits.get(key, ()),
                 untestable=changes.untestable.get(key, ()),
@@ -140,7 +142,7 @@ class ServiceReader:
 
     def _server(self, member: Member, configured: ConfiguredServer, state: ServerState) -> ServerView:
         if state.is_usable:
-            self._pooled.add(member)
+            self._were_in_pool.add(member)
         probe = self._traffic.probes.get(member, ProbeResult())
         return ServerView(
             path=configured.path,
@@ -149,7 +151,7 @@ class ServiceReader:
             check_failure=_check_failure(state),
             awaits_check=not state.alive and not state.is_failing,
             is_in_pool=state.is_usable,
-            was_in_pool=member in self._pooled,
+            was_in_pool=member in self._were_in_pool,
             is_idle_backup=_is_idle_backup(state),
             is_listed=state.rs.departure is Departure.NONE,
             is_ejected=state.ejection is not None,
@@ -168,10 +170,10 @@ def _is_up(state: ServiceState) -> bool:
 def _is_about_to_fail(state: ServiceState) -> bool:
     """Return whether the quorum holds only because failing checks have retries left."""
     usable = [server for server in state.servers if server.is_usable]
-    sound = [server for server in usable if not _is_retried(server)]
-    if len(sound) == len(usable) or any(server.rs.is_backup for server in sound):
+    passing = [server for server in usable if not _is_retried(server)]
+    if len(passing) == len(usable) or any(server.rs.is_backup for server in passing):
         return False
-    return sum(server.weight for server in sound) < max(1, state.vs.quorum - state.vs.hysteresis)
+    return sum(server.weight for server in passing) < max(1, state.vs.quorum - state.vs.hysteresis)
 
 
 def _is_retried(state: ServerState) -> bool:

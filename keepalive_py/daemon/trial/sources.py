@@ -33,7 +33,7 @@ HOST_SERVERS: Final = "the name servers of the host"
 
 LookUp = Callable[[Question], Awaitable[Answer]]
 OpenGateway = Callable[[Cluster], Gateway]
-Ask = Callable[[], Awaitable[Problem | None]]  # returns None if the source has answered
+Query = Callable[[], Awaitable[Problem | None]]  # returns None if the source has answered
 
 
 class ChangedSources:
@@ -46,7 +46,7 @@ class ChangedSources:
         self.unanswered: dict[str, Problem | None] = {}
         self._look_up = look_up
         self._open_gateway = open_gateway
-        self._asks: dict[str, Ask] = {}
+        self._queries: dict[str, Query] = {}
 
     def choose(self, before: Config, after: Config) -> None:
         """Choose the sources to ask. Both configurations are as written, without the servers from DNS."""
@@ -55,18 +55,18 @@ class ChangedSources:
             location = f"nameserver {servers}" if servers else HOST_SERVERS
             # One question is asked of each name server. Prefer a name that was asked before, because the
             # former name servers can then confirm a denial.
-            if former is not None or location not in self._asks:
-                self._asks[location] = partial(self._ask_name_server, location, question, former)
+            if former is not None or location not in self._queries:
+                self._queries[location] = partial(self._ask_name_server, location, question, former)
         for block in _changed_connections(cluster_of(before.extensions), cluster_of(after.extensions)):
             location = f"endpoint {' '.join(block.endpoints)}"
-            self._asks[location] = partial(self._ask_etcd, location, block)
-        self.unanswered = dict.fromkeys(self._asks)
+            self._queries[location] = partial(self._ask_etcd, location, block)
+        self.unanswered = dict.fromkeys(self._queries)
 
     async def keep_asking(self) -> None:
-        await asyncio.gather(*map(self._ask_until_answered, self._asks))
+        await asyncio.gather(*map(self._ask_until_answered, self._queries))
 
     async def _ask_until_answered(self, location: str) -> None:
-        while failure := await self._asks[location]():
+        while failure := await self._queries[location]():
             self.unanswered[location] = failure
             await asyncio.sleep(ASK_INTERVAL)
         del self.unanswered[location]
@@ -113,12 +113,12 @@ def _questions(config: Config) -> list[Question]:
     return [question_of(pool) for vs in config.virtual_servers for pool in pools_of(vs)]
 
 
-def _name_of(question: Question) -> Question:
+def _without_name_servers(question: Question) -> Question:
     """Return the question without its name servers, as a key for the name that it asks for."""
     return question._replace(nameservers=())
 
 
-def _lists_of_one(question: Question) -> list[tuple[Endpoint, ...]]:
+def _single_server_lists(question: Question) -> list[tuple[Endpoint, ...]]:
     """Return one tuple for each name server of the question, so that each can be asked alone.
 
     The empty tuple stands for the name servers of the host.
@@ -131,17 +131,17 @@ def _changed_questions(before: Config, after: Config) -> Iterator[tuple[Question
     was asked before the change, or None.
     """
     old = _questions(before)
-    by_name = {_name_of(question): question for question in old}
-    in_use = {servers for question in old for servers in _lists_of_one(question)}
+    by_name = {_without_name_servers(question): question for question in old}
+    in_use = {servers for question in old for servers in _single_server_lists(question)}
     unchanged = set(old)
     for question in _questions(after):
         if question in unchanged:
             continue
-        former = by_name.get(_name_of(question))
+        former = by_name.get(_without_name_servers(question))
         # A name that was asked before is tested on each server that is new for it. A new name is tested only
         # on servers that are new to the whole configuration.
-        known = _lists_of_one(former) if former else [(), *in_use]
-        added = [servers for servers in _lists_of_one(question) if servers not in known]
+        known = _single_server_lists(former) if former else [(), *in_use]
+        added = [servers for servers in _single_server_lists(question) if servers not in known]
         if former and not added:
             # The question has changed without gaining a server. It may have lost the only one that worked, so
             # ask the remaining list as a whole.
@@ -162,11 +162,11 @@ def _changed_connections(before: Cluster | None, after: Cluster | None) -> list[
     added = [endpoint for endpoint in after.endpoints if endpoint not in known]
     if added:
         return [replace(after, endpoints=(endpoint,)) for endpoint in added]
-    if before is None or _connection_of(before) == _connection_of(after):
+    if before is None or _connection_settings(before) == _connection_settings(after):
         return []
     return [after]
 
 
-def _connection_of(block: Cluster) -> tuple[object, ...]:
+def _connection_settings(block: Cluster) -> tuple[object, ...]:
     files = block.authority, block.certificate, block.key, block.password_file
     return block.name, set(block.endpoints), block.user, files

@@ -73,12 +73,12 @@ class Traffic:
         self._pace = Pace(READING, share=READING.share, interval=MIN_PAUSE)
 
         # Connections are stored by their hash, because there can be very many.
-        self._older: set[int] | None = None  # those at the first `count`, which are no evidence
+        self._preexisting: set[int] | None = None  # those at the first `count`, which are no evidence
         self._half_open_since: dict[int, float] = {}
 
-    async def recall(self, services: ConfiguredServices, remembered: Handshakes) -> None:
+    async def recall(self, services: ConfiguredServices, recent_handshakes: Handshakes) -> None:
         """Collect the evidence from before the change: the connections in the kernel's table, and the recent
-        handshakes that the diagnosis has `remembered`.
+        handshakes that the diagnosis has `recent_handshakes`.
         """
         clients: dict[Member, list[bytes]] = {}
         flows = {"ANSWERED": Counter[ServiceKey](), "UNANSWERED": Counter[ServiceKey]()}
@@ -106,10 +106,10 @@ class Traffic:
             for key, count in flows["ANSWERED"].items()
             if count >= ANSWER_RATIO * (flows["UNANSWERED"][key] + 1)
         }
-        for session in remembered.completed:
+        for session in recent_handshakes.completed:
             if member := services.member_of(session):
                 self._add_clients(member, [session.client])
-        self.stuck.update(filter(None, map(services.member_of, remembered.stuck)))
+        self.stuck.update(filter(None, map(services.member_of, recent_handshakes.stuck)))
 
     def _add_clients(self, member: Member, addresses: list[bytes]) -> None:
         self.completed[member] += len(addresses)
@@ -121,7 +121,7 @@ class Traffic:
 
     @property
     def has_begun(self) -> bool:
-        return self._older is not None
+        return self._preexisting is not None
 
     async def count(self, services: ConfiguredServices, members: Collection[Member]) -> None:
         """Count the handshakes with these servers.
@@ -129,14 +129,14 @@ class Traffic:
         The first call only records the existing connections, so that later calls can ignore them. It must
         therefore get every server that a later call may get.
         """
-        if self._older is None:
+        if self._preexisting is None:
             connections = self._reader.read(services, members)
-            self._older = await self._read(
+            self._preexisting = await self._read(
                 services, lambda: {hash(connection_of(session)) for _, session in connections}
             )
         elif members:
-            older = self._older
-            counts = await self._read(services, lambda: self._count_new(services, members, older))
+            preexisting = self._preexisting
+            counts = await self._read(services, lambda: self._count_new(services, members, preexisting))
             if counts:
                 completed, stuck = counts
                 # `|` keeps the higher count of each server.
@@ -148,9 +148,9 @@ class Traffic:
         await asyncio.sleep(self._pace.pause)
 
     def _count_new(
-        self, services: ConfiguredServices, members: Collection[Member], older: set[int]
+        self, services: ConfiguredServices, members: Collection[Member], preexisting: set[int]
     ) -> tuple[Counter[Member], Counter[Member]]:
-        """Return the completed and the stuck handshakes of connections that are not in `older`.
+        """Return the completed and the stuck handshakes of connections that are not in `preexisting`.
 
         One completed handshake proves a server, so its further connections are skipped.
         """
@@ -158,7 +158,7 @@ class Traffic:
         new = []
         with contextlib.closing(self._reader.read(services, members)) as connections:
             for member, session in connections:
-                if hash(connection_of(session)) in older:
+                if hash(connection_of(session)) in preexisting:
                     continue
                 new.append(session)
                 if _is_answered(session):
@@ -196,15 +196,17 @@ class Traffic:
             return probe_servers(services.config, self._dataplane, targets)
 
         if targets:
-            self.probes.update(await self._on_host(services, send, "send probes") or {})
+            self.probes.update(await self._run_in_namespace(services, send, "send probes") or {})
 
     async def _read(self, services: ConfiguredServices, read: Callable[[], T]) -> T | None:
-        result = await self._on_host(services, read, "read the connections")
+        result = await self._run_in_namespace(services, read, "read the connections")
         if self._reader.is_partial:
             self.blind_spot = "the node has too many connections to read them all"
         return result
 
-    async def _on_host(self, services: ConfiguredServices, work: Callable[[], T], action: str) -> T | None:
+    async def _run_in_namespace(
+        self, services: ConfiguredServices, work: Callable[[], T], action: str
+    ) -> T | None:
         """Run `work` in a thread, in the table's network namespace. Return None if it is impossible or
         fails.
         """

@@ -41,7 +41,7 @@ from keepalive_py.system.tasks import cancel_and_wait, start_task
 __all__ = ["NodeTrial", "TrialParts"]
 
 POLL_INTERVAL: Final = 0.2  # s
-LOOKING: Final = Budget(0.25)  # the share of the time that the looks may take
+SAMPLING: Final = Budget(0.25)  # the share of the time that the looks may take
 MAX_PAUSE: Final = 2.0  # s between two looks at most, because clients may be failing meanwhile
 COUNT_INTERVAL: Final = 1.0  # s
 MAX_FIRST_CHECK_TIME: Final = 10.0  # s for which a node that has just started waits for its health checks
@@ -96,7 +96,7 @@ class NodeTrial:
         self._changes = Changes()
         self._unaffected: set[ServiceKey] = set()
         self._after = NodeView()
-        self._counted: dict[ServiceKey, Counts] = {}
+        self._latest_counts: dict[ServiceKey, Counts] = {}
         # For each address that this node did not serve: the trial's age when that was last seen.
         self._unserved_at: dict[Address, float] = {}
 
@@ -165,23 +165,25 @@ class NodeTrial:
         traffic = Traffic(self._balancer.writer.dataplane.name, self._old_traffic.answering)
         reader = ServiceReader(traffic, self._old_traffic.clients)
         probed: set[Member] = set()
-        probing: list[asyncio.Task[None]] = []
-        readers: list[asyncio.Task[None]] = []
-        pace = Pace(LOOKING, share=LOOKING.share, interval=POLL_INTERVAL, max_pause=MAX_PAUSE)
+        probe_tasks: list[asyncio.Task[None]] = []
+        collectors: list[asyncio.Task[None]] = []
+        pace = Pace(SAMPLING, share=SAMPLING.share, interval=POLL_INTERVAL, max_pause=MAX_PAUSE)
         try:
             while True:
-                look_began = loop.time()
-                probing = [task for task in probing if not task.done()]
+                sample_began = loop.time()
+                probe_tasks = [task for task in probe_tasks if not task.done()]
                 # These conditions are sampled before the look, so that a complete trial has evaluated all the
                 # evidence.
                 lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
-                # The readers start after the first look, so `not readers` is true only for that look.
-                after = await self._look(reader, traffic, look_began - began, starts_checks=not readers)
+                # The readers start after the first look, so `not collectors` is true only for that look.
+                after = await self._sample_node(
+                    reader, traffic, sample_began - began, is_first=not collectors
+                )
                 after = replace(after, expected_problems=(*after.expected_problems, *accepted))
                 after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
                 self._after = after
-                if not readers:
-                    readers = self._start_readers(traffic)
+                if not collectors:
+                    collectors = self._start_collectors(traffic)
                 evaluation = await asyncio.to_thread(evaluate_change, self._before, after)
                 if evaluation.failures:
                     return _result_of(evaluation)
@@ -190,17 +192,19 @@ class NodeTrial:
                 due = self._servers_to_probe(after, probed)
                 if due:
                     probed.update(due)
-                    probing.append(start_task(traffic.probe(self._services, due), "the probes of a trial"))
+                    probe_tasks.append(
+                        start_task(traffic.probe(self._services, due), "the probes of a trial")
+                    )
 
-                is_reading = bool(probing) or lacks_readings
+                is_reading = bool(probe_tasks) or lacks_readings
                 is_complete = after.age >= seconds and not is_reading and not evaluation.needs_time
                 if after.is_overdue or is_complete:
-                    return _result_of(evaluation, *self._limits(after, is_reading=is_reading))
-                await asyncio.sleep(pace.after(loop.time() - look_began))
+                    return _result_of(evaluation, *self._skipped_work(after, is_reading=is_reading))
+                await asyncio.sleep(pace.after(loop.time() - sample_began))
         finally:
-            await cancel_and_wait([*probing, *readers])
+            await cancel_and_wait([*probe_tasks, *collectors])
 
-    def _start_readers(self, traffic: Traffic) -> list[asyncio.Task[None]]:
+    def _start_collectors(self, traffic: Traffic) -> list[asyncio.Task[None]]:
         """Start the tasks that collect evidence.
 
         On a busy node each reading takes a while. They run as tasks, so that they delay neither other
@@ -215,7 +219,7 @@ class NodeTrial:
 
     async def _keep_reading_counts(self) -> None:
         while True:
-            self._counted = await self._counts.read(self._services, self._changes.lowered_limits)
+            self._latest_counts = await self._counts.read(self._services, self._changes.lowered_limits)
             await asyncio.sleep(COUNT_INTERVAL)
 
     async def _keep_reading_connections(self, traffic: Traffic) -> None:
@@ -224,14 +228,14 @@ class NodeTrial:
             await traffic.count(self._services, members)
             await traffic.pause()
 
-    async def _look(
-        self, reader: ServiceReader, traffic: Traffic, age: float, *, starts_checks: bool
+    async def _sample_node(
+        self, reader: ServiceReader, traffic: Traffic, age: float, *, is_first: bool
     ) -> NodeView:
-        """Return the node as it is now. `starts_checks` marks the first look, which also prepares the
+        """Return the node as it is now. `is_first` marks the first look, which also prepares the
         trial.
         """
         async with self._reloader.lock:
-            if starts_checks:
+            if is_first:
                 written = self._reloader.running.written
                 self._unaffected = await asyncio.to_thread(find_unaffected, self._old_written, written)
                 self._elections.choose(self._old_written, written)
@@ -245,7 +249,7 @@ class NodeTrial:
                     compare, self._old_services, services, self._old_traffic.clients, self._unaffected
                 )
                 self._services = services
-            if starts_checks:
+            if is_first:
                 # Record which servers are in the pool before the new checks can take them out
                 # (`was_in_pool`).
                 await self._read_node(reader, traffic, age)
@@ -255,12 +259,12 @@ class NodeTrial:
     async def _read_node(self, reader: ServiceReader, traffic: Traffic, age: float) -> NodeView:
         unchecked = self._checks.waiting_services()
         services = await reader.read(
-            self._services, self._balancer.services, self._changes, unchecked, self._counted
+            self._services, self._balancer.services, self._changes, unchecked, self._latest_counts
         )
         return NodeView(
             services=services,
             unaffected=self._unaffected,
-            addresses=_best_of_each(self._parts.addresses()),
+            addresses=_best_state_by_address(self._parts.addresses()),
             elections=self._elections.views(),
             unanswered=dict(self._sources.unanswered),
             problems=self._parts.problems(),
@@ -275,8 +279,8 @@ class NodeTrial:
         Until then the answers to its local addresses may rightly go to another node, so an earlier probe may
         have failed without a fault.
         """
-        for address, held in after.addresses.items():
-            if held.state is not AddressState.SERVING:
+        for address, vip in after.addresses.items():
+            if vip.state is not AddressState.SERVING:
                 self._unserved_at[address] = after.age
         routed = {address for address, age in self._unserved_at.items() if after.age >= age + ROUTING_TIME}
         for address in routed:
@@ -297,7 +301,7 @@ class NodeTrial:
             if (key, endpoint) not in probed and after.services[key].servers[endpoint].was_in_pool
         ]
 
-    def _limits(self, after: NodeView, *, is_reading: bool) -> list[str]:
+    def _skipped_work(self, after: NodeView, *, is_reading: bool) -> list[str]:
         """Return what the trial has left out for lack of time."""
         lines = []
         if is_reading:
@@ -330,31 +334,31 @@ def _servers_to_count(view: NodeView, *, has_begun: bool) -> set[Member]:
     return members
 
 
-def _best_of_each(addresses: Collection[HeldAddress]) -> dict[Address, HeldAddress]:
+def _best_state_by_address(addresses: Collection[HeldAddress]) -> dict[Address, HeldAddress]:
     """Return each address once. If both BGP and VRRP manage it, keep the state with most traffic."""
     # `AddressState` lists the states from most traffic to least, and the last entry wins in the dict.
     order = list(AddressState)
-    worst_first = sorted(addresses, key=lambda held: order.index(held.state), reverse=True)
-    return {held.address: held for held in worst_first}
+    worst_first = sorted(addresses, key=lambda vip: order.index(vip.state), reverse=True)
+    return {vip.address: vip for vip in worst_first}
 
 
-def _result_of(evaluation: Evaluation, *limits: str) -> TrialResult:
+def _result_of(evaluation: Evaluation, *skipped_work: str) -> TrialResult:
     if evaluation.failures:
         causes = [f"{problem}: {problem.remedy}" for problem in evaluation.failures]
-        lines = dict.fromkeys(map(_expecting_line, evaluation.failures[:MAX_REPORTED]))
+        lines = dict.fromkeys(map(_expected_problem_line, evaluation.failures[:MAX_REPORTED]))
         consent = f"If this is meant, repeat with `--accept`, or add {' and '.join(lines)} to global_defs"
         shown = evaluation.failures[:MAX_REPORTED]
         effects = tuple(
             (problem.kind, location) for problem in shown for location in sorted(problem.all_places)
         )
         return TrialResult(failure=". ".join((*_first_lines(causes), consent)), effects=effects)
-    return TrialResult(unverified=(*_first_lines(list(map(str, evaluation.unverified))), *limits))
+    return TrialResult(unverified=(*_first_lines(list(map(str, evaluation.unverified))), *skipped_work))
 
 
-def _expecting_line(problem: Problem) -> str:
+def _expected_problem_line(problem: Problem) -> str:
     """Return the `expected_problem` line that would make a trial accept this failure."""
-    places = sorted(problem.all_places - {""})
-    named = [f'"{location}"' for location in places] if len(places) <= MAX_REPORTED else []
+    locations = sorted(problem.all_places - {""})
+    named = [f'"{location}"' for location in locations] if len(locations) <= MAX_REPORTED else []
     return f"`{' '.join(('expected_problem', problem.kind, *named))}`"
 
 

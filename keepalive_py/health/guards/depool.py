@@ -1,12 +1,12 @@
 """depool_threshold: the percentage of a pool that failed checks cannot remove. Pure.
 
-If a server goes down and too few would remain, it is *held*: it stays in the pool with its weight and
+If a server goes down and too few would remain, it is *kept*: it stays in the pool with its weight and
 counts for the quorum. So a broken check, a full firewall table or a spreading overload removes only a
 part of the servers.
 
 The percentage refers to the primaries that have a weight in the file, and the result is rounded up: 50% of 5
 servers means that 3 have to stay. Only servers that get connections count as staying, and only they can be
-held. When other servers recover, the servers held longest are released first.
+kept. When other servers recover, the servers kept longest are released first.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ def serving_count(service: ServiceState) -> int:
     return service.primaries + service.kept
 
 
-def must_hold(service: ServiceState, server: ServerState) -> bool:
-    """Return whether `server`, which went down, has to be held in the pool."""
+def must_keep(service: ServiceState, server: ServerState) -> bool:
+    """Return whether `server`, which went down, has to be kept in the pool."""
     return (
         bool(service.vs.depool_threshold)
         and server.permitted_weight > 0
@@ -39,14 +39,14 @@ def must_hold(service: ServiceState, server: ServerState) -> bool:
 
 
 def releasable(service: ServiceState) -> list[ServerState]:
-    """Return the held servers that need not be held any more, in the order in which they leave."""
-    held = [server for server in service.servers if server.held]
-    if not held:
+    """Return the kept servers that need not be kept any more, in the order in which they leave."""
+    kept = [server for server in service.servers if server.kept_despite_failure]
+    if not kept:
         return []
     spare = serving_count(service) - needed(service.vs)
     leaving: list[ServerState] = []
-    for server in sorted(held, key=lambda server: server.since):
-        # A held server that does not count as staying is of no use, so it is always released.
+    for server in sorted(kept, key=lambda server: server.since):
+        # A kept server that does not count as staying is of no use, so it is always released.
         if not server.is_usable or server.rs.is_backup:
             leaving.append(server)
         elif spare > 0:

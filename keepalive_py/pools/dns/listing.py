@@ -43,8 +43,8 @@ class Listing:
     is gone, and that whatever passes the check at its address later is another application. If both signs
     were wrong, the next answer that lists the server brings it back.
 
-    Call `restore` or `succeed` first if there is an earlier state. Pass each reply to `take_answer` or
-    `take_failure`. Call `review` after that, and regularly while `is_moving`. `servers` has the result.
+    Call `restore` or `inherit_from` first if there is an earlier state. Pass each reply to `take_answer` or
+    `take_failure`. Call `review` after that, and regularly while `needs_polling`. `servers` has the result.
     """
 
     def __init__(self, pool: DnsPool) -> None:
@@ -62,7 +62,7 @@ class Listing:
         # During such a pause no working server leaves, and the time does not count towards `hold_time`.
         self._paused_at: float | None = None
         # The cache of `servers`.
-        self._servers: dict[Member, RealServer] = {}
+        self._server_cache: dict[Member, RealServer] = {}
 
     def snapshot(self) -> SavedListing:
         return SavedListing(tuple(self.members.values()), self.removals, tuple(self._missing_since))
@@ -77,7 +77,7 @@ class Listing:
         self._missing_since = {name: now for name in saved.missing if name in self.members}
         self._paused_at = now
 
-    def succeed(self, former: Listing, now: float) -> None:
+    def inherit_from(self, former: Listing, now: float) -> None:
         """Take over the state of the previous configuration's listing."""
         self.restore(former.snapshot(), now)
         if former._paused_at is not None:
@@ -94,9 +94,9 @@ class Listing:
         The object of an unchanged member is reused.
         """
         members = sorted(self.members.values(), key=lambda member: order_key(member.endpoint))
-        known = self._servers
-        self._servers = {member: known.get(member) or server_of(self.pool, member) for member in members}
-        return list(self._servers.values())
+        known = self._server_cache
+        self._server_cache = {member: known.get(member) or server_of(self.pool, member) for member in members}
+        return list(self._server_cache.values())
 
     @property
     def kept(self) -> list[str]:
@@ -104,7 +104,7 @@ class Listing:
         return [name for name in self.removals.expiries.kept if name in self._missing_since]
 
     @property
-    def is_moving(self) -> bool:
+    def needs_polling(self) -> bool:
         """Whether time or checks can change the members while DNS stays the same."""
         return bool(self._missing_since or self.returns.frequent)
 
@@ -163,12 +163,12 @@ class Listing:
         self._remove(dead)
         self.removals = self.removals.with_failed(dead, now)
         if self._paused_at is None:
-            self._release_working(now)
+            self._remove_expired(now)
         self.returns.update(now)
         if self.pool.has_srv_records:
             self.members = self._ranking.rank(self.members, self.pool.weight)
 
-    def _release_working(self, now: float) -> None:
+    def _remove_expired(self, now: float) -> None:
         """Remove the working members whose `hold_time` is over or that exceed `max_servers`, as far as
         `max_removals` allows."""
         since = self._missing_since

@@ -42,26 +42,26 @@ class NameServer:
     def __init__(self, endpoint: Endpoint) -> None:
         self.endpoint = endpoint
         self._idle: list[_Connection] = []
-        self._closing: asyncio.TimerHandle | None = None
-        self._prompt_turns = asyncio.Semaphore(MAX_CONNECTIONS)
-        self._slow_turns = asyncio.Semaphore(MAX_CONNECTIONS)
-        # The queries that timed out at their last attempt, without their id. They wait for `_slow_turns`, so
+        self._idle_timer: asyncio.TimerHandle | None = None
+        self._normal_slots = asyncio.Semaphore(MAX_CONNECTIONS)
+        self._slow_slots = asyncio.Semaphore(MAX_CONNECTIONS)
+        # The queries that timed out at their last attempt, without their id. They wait for `_slow_slots`, so
         # that they cannot occupy the connections of the other queries.
         self._slow_queries: set[bytes] = set()
         # Two counters, which a query compares before and after a wait: all replies, and the timeouts during
         # which no other query had a reply either.
-        self._replies = 0
-        self._silences = 0
+        self._reply_count = 0
+        self._outage_count = 0
 
     async def exchange(self, query: bytes) -> bytes:
         """Return the reply to a query. Raises LookupFailed."""
         content = query[ID_SIZE:]
-        silences = self._silences
-        semaphore = self._slow_turns if content in self._slow_queries else self._prompt_turns
+        outages_before = self._outage_count
+        semaphore = self._slow_slots if content in self._slow_queries else self._normal_slots
         async with semaphore:
             # If the server fell silent while this query waited, fail at once. One after the other, 500
             # queries would take minutes to time out.
-            if self._silences != silences:
+            if self._outage_count != outages_before:
                 raise self._no_answer()
             try:
                 reply = await self._send_in_time(query)
@@ -80,21 +80,21 @@ class NameServer:
         return LookupFailed(Cause.TIMEOUT, f"no answer from {self.endpoint} by TCP")
 
     async def _send_in_time(self, query: bytes) -> bytes:
-        replies = self._replies
+        replies_before = self._reply_count
         try:
             async with asyncio.timeout(TIMEOUT):
                 reply = await self._send(query)
         except TimeoutError:
-            if self._replies == replies:
-                self._silences += 1
+            if self._reply_count == replies_before:
+                self._outage_count += 1
             raise
-        self._replies += 1
+        self._reply_count += 1
         return reply
 
     def close_idle(self) -> None:
-        if self._closing is not None:
-            self._closing.cancel()
-            self._closing = None
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+            self._idle_timer = None
         while self._idle:
             self._idle.pop().writer.close()
 
@@ -121,6 +121,6 @@ class NameServer:
             connection.writer.close()
             raise
         self._idle.append(connection)
-        if self._closing is None:
-            self._closing = asyncio.get_running_loop().call_later(MAX_CONNECTION_AGE, self.close_idle)
+        if self._idle_timer is None:
+            self._idle_timer = asyncio.get_running_loop().call_later(MAX_CONNECTION_AGE, self.close_idle)
         return reply

@@ -30,28 +30,28 @@ class Removals(NamedTuple):
     # The dropped servers that the limit keeps in the pool, and the recent removals that count for the limit.
     expiries: ExpiredServers = ExpiredServers()
     # The servers that have joined and have not yet replaced another server, each with the time of joining.
-    surplus: Mapping[str, float] = {}
+    newcomers: Mapping[str, float] = {}
     # For each failed server that has left and is not yet replaced, the time at which it left.
     vacancies: tuple[float, ...] = ()
 
     def until(self, now: float) -> Removals:
         """Return a copy without times in the future, which arise if the clock is set back."""
         removed = {name: min(at, now) for name, at in self.expiries.removed.items()}
-        surplus = {name: min(at, now) for name, at in self.surplus.items()}
+        newcomers = {name: min(at, now) for name, at in self.newcomers.items()}
         vacancies = tuple(min(at, now) for at in self.vacancies)
-        return Removals(ExpiredServers(self.expiries.kept, removed), surplus, vacancies)
+        return Removals(ExpiredServers(self.expiries.kept, removed), newcomers, vacancies)
 
     def with_joined(self, names: Iterable[str], now: float) -> Removals:
-        return self._replace(surplus={**self.surplus, **dict.fromkeys(names, now)})
+        return self._replace(newcomers={**self.newcomers, **dict.fromkeys(names, now)})
 
     def with_failed(self, names: Iterable[str], now: float) -> Removals:
-        """Record that these failed servers have left. Each leaves a vacancy, unless it was in `surplus`."""
-        surplus = dict(self.surplus)
+        """Record that these failed servers have left. Each leaves a vacancy, unless it was in `newcomers`."""
+        newcomers = dict(self.newcomers)
         vacancies = list(self.vacancies)
         for name in names:
-            if surplus.pop(name, None) is None:
+            if newcomers.pop(name, None) is None:
                 vacancies.append(now)
-        return Removals(self.expiries, surplus, tuple(vacancies))
+        return Removals(self.expiries, newcomers, tuple(vacancies))
 
 
 def limit_removals(
@@ -67,21 +67,23 @@ def limit_removals(
     """
     if pool.max_removals == 100:
         return Removals()
-    surplus = {name: at for name, at in before.surplus.items() if now - at < REMOVAL_WINDOW + pool.hold_time}
+    newcomers = {
+        name: at for name, at in before.newcomers.items() if now - at < REMOVAL_WINDOW + pool.hold_time
+    }
     vacancies = [at for at in before.vacancies if now - at < REMOVAL_WINDOW]
-    # A dropped server that is not in `surplus` counts as older than every new server.
-    joined_at = {name: surplus.get(name, -math.inf) for name in dropped}
+    # A dropped server that is not in `newcomers` counts as older than every new server.
+    joined_at = {name: newcomers.get(name, -math.inf) for name in dropped}
     unreplaced = sorted(dropped, key=joined_at.__getitem__)
     removed = [_Removal(name, at) for name, at in before.expiries.removed.items()]
     # Removals expire only while no server is kept. Otherwise a lasting mistake of DNS would remove a further
     # share of the pool in each window.
     if not before.expiries.kept:
         removed = [removal for removal in removed if now - removal.at < REMOVAL_WINDOW]
-    # Each new server offsets one departure, and then leaves `surplus`. In order of preference, that is:
+    # Each new server offsets one departure, and then leaves `newcomers`. In order of preference, that is:
     # 1. a dropped server that is older than the new one, and can now leave without counting for the limit;
     # 2. an earlier removal, which then no longer counts for the limit;
     # 3. the vacancy of a failed server.
-    for name, at in list(surplus.items()):
+    for name, at in list(newcomers.items()):
         if name in joined_at:  # it is dropped itself
             continue
         if unreplaced and joined_at[unreplaced[0]] < at:
@@ -92,7 +94,7 @@ def limit_removals(
             del vacancies[0]
         else:
             continue
-        del surplus[name]
+        del newcomers[name]
     kept = dict.fromkeys(name for name in unreplaced if name in before.expiries.kept)
     expiries, _leaving = settle(
         ExpiredServers(kept, dict(removed)),
@@ -101,5 +103,5 @@ def limit_removals(
         Limit(pool.max_removals, REMOVAL_WINDOW),
         now,
     )
-    surplus = {name: at for name, at in surplus.items() if name not in joined_at or name in expiries.kept}
-    return Removals(expiries, surplus, tuple(vacancies))
+    newcomers = {name: at for name, at in newcomers.items() if name not in joined_at or name in expiries.kept}
+    return Removals(expiries, newcomers, tuple(vacancies))

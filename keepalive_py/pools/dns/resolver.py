@@ -33,7 +33,7 @@ MAX_PARALLEL_TARGETS: Final = 4  # questions for the addresses of one pool's SRV
 MAX_QUERIES: Final = 20000
 
 
-class _Service(NamedTuple):
+class _SrvRecord(NamedTuple):
     """An SRV record."""
 
     target: dns.name.Name
@@ -43,10 +43,10 @@ class _Service(NamedTuple):
 
 
 class _Reply(NamedTuple):
-    """A parsed reply: the `records` with addresses, and the SRV records (`services`) that came without."""
+    """A parsed reply: the `records` with addresses, and the SRV records (`srv_records`) that came without."""
 
     records: frozenset[Record]
-    services: tuple[_Service, ...] = ()
+    srv_records: tuple[_SrvRecord, ...] = ()
 
 
 class _Query:
@@ -98,22 +98,22 @@ class _Query:
             raise LookupFailed(Cause.EMPTY, f"{server} has no {kind.name} record")
         if kind is not RdataType.SRV:
             return _Reply(frozenset(Record(parse_address(record.address)) for record in answer))
-        services = [_Service(srv.target, srv.port, srv.priority, srv.weight) for srv in answer]
-        return self._with_addresses(services, _additional_addresses(message))
+        srv_records = [_SrvRecord(srv.target, srv.port, srv.priority, srv.weight) for srv in answer]
+        return self._with_addresses(srv_records, _additional_addresses(message))
 
     def _with_addresses(
-        self, services: Sequence[_Service], addresses: Mapping[dns.name.Name, Sequence[Address]]
+        self, srv_records: Sequence[_SrvRecord], addresses: Mapping[dns.name.Name, Sequence[Address]]
     ) -> _Reply:
         records: set[Record] = set()
         unresolved = []
-        for service in services:
-            if service.target == dns.name.root:
+        for srv in srv_records:
+            if srv.target == dns.name.root:
                 continue  # the service is not offered (RFC 2782)
-            known = addresses.get(service.target, ())
-            own = [address for address in known if family_of(address) is self.family]
-            records.update(_record_of(service, address) for address in own)
-            if not own:
-                unresolved.append(service)
+            known = addresses.get(srv.target, ())
+            in_family = [address for address in known if family_of(address) is self.family]
+            records.update(_record_of(srv, address) for address in in_family)
+            if not in_family:
+                unresolved.append(srv)
         return _Reply(frozenset(records), tuple(unresolved))
 
 
@@ -125,8 +125,8 @@ def _additional_addresses(message: dns.message.Message) -> dict[dns.name.Name, l
     return addresses
 
 
-def _record_of(service: _Service, address: Address) -> Record:
-    return Record(address, service.port, service.priority, service.weight)
+def _record_of(srv: _SrvRecord, address: Address) -> Record:
+    return Record(address, srv.port, srv.priority, srv.weight)
 
 
 class DnsResolver:
@@ -141,8 +141,8 @@ class DnsResolver:
         """Raises LookupFailed."""
         reply, ttl = await self._ask(question)
         answer = Answer(reply.records, ttl)
-        if reply.services:
-            answer = await self._add_targets(answer, reply.services, question)
+        if reply.srv_records:
+            answer = await self._add_targets(answer, reply.srv_records, question)
         if not answer.records:
             detail = answer.unresolved[0] if answer.unresolved else "no target has an address of this family"
             raise LookupFailed(Cause.EMPTY, detail)
@@ -152,19 +152,21 @@ class DnsResolver:
         for server in self._servers.values():
             server.close_idle()
 
-    async def _add_targets(self, answer: Answer, services: Sequence[_Service], question: Question) -> Answer:
+    async def _add_targets(
+        self, answer: Answer, srv_records: Sequence[_SrvRecord], question: Question
+    ) -> Answer:
         """Ask for the addresses that the reply to SRV has not brought along. Raises LookupFailed."""
         records = set(answer.records)
         ttls = [answer.ttl]
         unresolved = []
         failures = []
-        waiting = list(services)
+        waiting = list(srv_records)
 
         # MAX_PARALLEL_TARGETS of these workers take the targets from `waiting`.
         async def work() -> None:
             while waiting:
-                service = waiting.pop()
-                target = service.target.to_text(omit_final_dot=True)  # which escapes all special characters
+                srv = waiting.pop()
+                target = srv.target.to_text(omit_final_dot=True)  # which escapes all special characters
                 try:
                     reply, ttl = await self._ask(question._replace(name=target, is_srv=False))
                 except LookupFailed as failure:
@@ -175,7 +177,7 @@ class DnsResolver:
                     if failure.cause is Cause.TIMEOUT:
                         waiting.clear()  # each further lookup could take as long
                 else:
-                    records.update(_record_of(service, record.address) for record in reply.records)
+                    records.update(_record_of(srv, record.address) for record in reply.records)
                     ttls.append(ttl)
 
         await asyncio.gather(*(work() for _ in range(MAX_PARALLEL_TARGETS)))

@@ -20,7 +20,7 @@ def read(name, fields):
     value = keys.read(name, json.dumps(fields))
     problems = list(keys.problems("/"))
     assert all(str(problem).isprintable() for problem in problems)
-    return [each.wants() for each in value.overrides] if value else [], [each.kind for each in problems]
+    return [each.action_text() for each in value.overrides] if value else [], [each.kind for each in problems]
 
 
 @pytest.mark.parametrize(

@@ -151,7 +151,7 @@ async def test_only_the_change_of_an_operator_ends_the_debt_for_a_discarded_answ
 ):
     expensive.cost = 2.5
     await clock.run(expensive.ask("a"))
-    expensive.cache.clear(forgives=is_operator)
+    expensive.cache.clear(resets_limits=is_operator)
     scrape = asyncio.create_task(expensive.ask("a"))
     await clock.advance(3)
     assert scrape.done() == is_operator
@@ -164,7 +164,7 @@ async def test_the_same_holds_for_an_answer_that_is_being_computed(expensive, cl
     expensive.cost = 2.5
     first = asyncio.create_task(expensive.ask("a"))
     await clock.advance(1)
-    expensive.cache.clear(forgives=is_operator)
+    expensive.cache.clear(resets_limits=is_operator)
     await clock.advance(2)
     second = asyncio.create_task(expensive.ask("a"))
     await clock.advance(3)

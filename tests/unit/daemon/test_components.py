@@ -121,7 +121,7 @@ async def test_an_exception_of_each_component_is_in_the_status_until_the_step_wo
         assert await reload() == ([], False)
 
 
-async def test_the_objection_to_a_stop_does_not_depend_on_the_status(start, monkeypatch):
+async def test_the_blocker_of_a_stop_does_not_depend_on_the_status(start, monkeypatch):
     rig = await start(virtual_server(A))
     replicator = rig.components.get(SessionReplicator)
     monkeypatch.setattr(rig.components.get(ClusterComponent), "membership", MagicMock(etcd_error=""))

@@ -170,7 +170,7 @@ async def test_a_dump_is_written_while_another_reader_renders_its_events(start, 
         """An entry calls this after it has found its event, and before it renders that."""
         interrupted.append(True)
         if threading.current_thread() is not threading.main_thread():
-            asyncio.run_coroutine_threadsafe(rig.balancer.event_log.write_down(), loop).result(10)
+            asyncio.run_coroutine_threadsafe(rig.balancer.event_log.render_all(), loop).result(10)
         return round(*arguments)
 
     monkeypatch.setattr(event_log, "round", round_and_switch, raising=False)

@@ -79,7 +79,7 @@ async def test_what_is_written_down_keeps_no_configuration() -> None:
     for number in range(20):
         journal.record("something", f"number {number + 1}")
     assert sys.getrefcount(vs) == alone + 3
-    await journal.write_down()
+    await journal.render_all()
     assert sys.getrefcount(vs) == alone
     assert [change["kind"] for change in journal.changes_of(*NAMES)] == ["server_down"] * 3
 

@@ -342,7 +342,7 @@ async def held_back(watched, present):
     """Wait until the watch has seen just these files, and has decided to wait."""
 
     def has_seen():
-        absence = watched.watch._absence
+        absence = watched.watch._missing_wait
         return absence and {Path(path) for path, each in absence.signature.items() if each} == set(present)
 
     await until(has_seen)

@@ -337,14 +337,14 @@ async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
 
 
 @pytest.mark.parametrize("mistake", ["", "wrong\n", "virtual_server {\n", "includer /nowhere\n"])
-async def test_the_way_back_takes_only_the_shared_file(node, mistake):
+async def test_a_rollback_takes_only_the_shared_file(node, mistake):
     node.edit("blog", 2, mistake)
     node.edit("shop", 3)
     assert await go_back(node.requests, node.directory / "team-shop.conf") == ""
     assert (node.requests.status()["state"], node.running()) == ("edited", [1, 3])
 
 
-async def test_the_way_back_may_have_only_the_losses_that_it_had_here(node):
+async def test_a_rollback_may_have_only_the_losses_that_it_had_here(node):
     node.runtime.history.generations.kept = 10
     node.edit("shop", 2, "wrong\n")
     await node.reload(confirm=True)
@@ -356,7 +356,7 @@ async def test_the_way_back_may_have_only_the_losses_that_it_had_here(node):
     assert (await go_back(node.requests, node.directory / "team-shop.conf"), node.running()) == ("", [1, 2])
 
 
-async def test_the_way_back_takes_the_edit_of_another_file_that_it_needs(node):
+async def test_a_rollback_takes_the_edit_of_another_file_that_it_needs(node):
     node.edit("shop", "$WEIGHT")
     assert "reload refused" in await go_back(node.requests, node.directory / "team-shop.conf")
     node.edit("blog", 1, "$WEIGHT=7\n")

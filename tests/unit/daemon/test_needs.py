@@ -75,9 +75,9 @@ class Late(DaemonRuntime):
     def starts_vrrp_only(self):
         return True
 
-    async def grow_for(self, config):
+    async def ensure_assembly_for(self, config):
         if config.virtual_servers:
-            await self.grow()
+            await self.ensure_assembly()
 
 
 class MemoryHost(Host):
@@ -121,7 +121,7 @@ async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_p
 
 async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
     await late.life_cycle.submit(ReloadRequest()).result()
-    first, second = (asyncio.create_task(late.require()) for _ in range(2))
+    first, second = (asyncio.create_task(late.require_assembly()) for _ in range(2))
     await asyncio.sleep(0)
     first.cancel()
     await second
@@ -133,7 +133,7 @@ async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
 async def test_no_balancer_starts_during_the_stop(late):
     await late.stop()
     with pytest.raises(KeepaliveError, match="stopping"):
-        await late.require()
+        await late.require_assembly()
 
 
 async def test_uptime_counts_from_the_start_and_not_from_the_first_request(late):

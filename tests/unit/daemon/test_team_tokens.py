@@ -341,7 +341,7 @@ def test_a_problem_of_many_services_shows_no_words_of_the_others(is_one_cause):
         f"a operator {ADMIN} services=shop",
     ],
 )
-def test_a_slip_in_the_services_of_a_token_never_gives_it_all(tmp_path, line):
+def test_a_typo_in_the_services_of_a_token_never_gives_it_all(tmp_path, line):
     with pytest.raises(BadTokens, match="tokens:2: "):
         read_tokens(write_tokens(tmp_path / "tokens", f"admin operator {ADMIN}\n{line}\n"))
 

@@ -119,7 +119,7 @@ def test_only_a_lower_limit_is_evaluated(before, after, lowered):
     assert list(compare(services_of(before), services_of(after), {}).lowered_limits.values()) == [lowered]
 
 
-def test_only_the_clients_that_a_list_newly_denies_are_barred():
+def test_only_the_clients_that_a_list_newly_denies_count_as_denied():
     def with_list(*denied):
         text = "deny_address_group bad {\n" + "".join(f"{client}\n" for client in denied) + "}\n"
         return services_of(

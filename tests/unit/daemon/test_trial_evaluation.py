@@ -18,14 +18,14 @@ WEB = ServiceKey(Family.INET, Protocol.TCP, Endpoint(VIP, 80))
 TLS = ServiceKey(Family.INET, Protocol.TCP, Endpoint(VIP, 443))
 ELSEWHERE = ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address("198.51.100.1"), 80))
 CLIENTS = [ip_address(f"203.0.113.{number}") for number in range(4)]
-NO_WAY = Problem("no_return_route", "no way back", remedy="add a route")
+NO_RETURN_PATH = Problem("no_return_route", "no return path", remedy="add a route")
 NO_ANSWER = Problem("server_silent", "no answer")
 
 IDLE = ServerView(path=ServerPath(Forwarding.DR, 80))
 WORKS = replace(IDLE, completed=1)
 ANSWERS = replace(IDLE, is_probe_answered=True)
 STUCK = replace(IDLE, stuck=2)
-SILENT = replace(IDLE, probe_failure=NO_WAY)
+SILENT = replace(IDLE, probe_failure=NO_RETURN_PATH)
 REFUTED = replace(SILENT, completed=1)
 DOWN = replace(IDLE, check_failure="TCP_CHECK refused", is_in_pool=False, was_in_pool=False)
 
@@ -83,11 +83,14 @@ LOST = service(DOWN, DOWN, is_up=False)
         pytest.param((IDLE,), (nat(replace(IDLE, stuck=1)),), False, id="a stray packet"),
         pytest.param((IDLE,), (nat(replace(WORKS, stuck=900)),), False, id="a flood beside clients"),
         pytest.param(
-            (IDLE,), (nat(replace(WORKS, probe_failure=NO_WAY)),), False, id="a client refutes a probe"
+            (IDLE,),
+            (nat(replace(WORKS, probe_failure=NO_RETURN_PATH)),),
+            False,
+            id="a client refutes a probe",
         ),
         pytest.param(
             (IDLE,),
-            (by(Forwarding.FNAT, replace(WORKS, probe_failure=NO_WAY)),),
+            (by(Forwarding.FNAT, replace(WORKS, probe_failure=NO_RETURN_PATH)),),
             True,
             id="one of the local addresses",
         ),
@@ -117,7 +120,9 @@ LOST = service(DOWN, DOWN, is_up=False)
         pytest.param((WORKS,) * 3, (STUCK, STUCK, WORKS), False, id="the same path, a rack dies"),
         pytest.param((WORKS,), (WORKS, SILENT), True, id="a new server is not ready"),
         pytest.param((WORKS,), (WORKS, replace(SILENT, is_in_pool=False)), True, id="until its check fails"),
-        pytest.param((WORKS,), (WORKS, replace(DOWN, probe_failure=NO_WAY)), False, id="it waits with alpha"),
+        pytest.param(
+            (WORKS,), (WORKS, replace(DOWN, probe_failure=NO_RETURN_PATH)), False, id="it waits with alpha"
+        ),
         pytest.param((WORKS,), (WORKS, IDLE), False, id="nothing is known of a new server"),
         pytest.param((WORKS, WORKS), (WORKS,), False, id="a server is removed"),
     ],
@@ -141,7 +146,7 @@ def test_a_failing_path_names_its_server_and_the_evidence():
         (problem,) = evaluate_change(node(GOOD), node(service(nat(IDLE), nat(server)))).failures
         return f"{problem}: {problem.remedy}"
 
-    assert "by NAT (10.0.0.2:80: no way back)" in message(SILENT)
+    assert "by NAT (10.0.0.2:80: no return path)" in message(SILENT)
     assert "add a route" in message(SILENT)
     assert "2 handshakes with 10.0.0.2:80 are stuck" in message(STUCK)
     assert "10.0.0.2:80 was ejected" in message(replace(IDLE, is_ejected=True))
@@ -390,7 +395,7 @@ def test_a_new_backup_server_may_be_off_while_it_gets_no_clients():
     assert "new backup server" in notes(before, node(service(WORKS, replace(SILENT, is_idle_backup=True))))
 
 
-def test_an_idle_backup_server_neither_fails_a_change_nor_excuses_it():
+def test_an_idle_backup_server_neither_fails_a_change_nor_lets_it_pass():
     backup = replace(ANSWERS, is_idle_backup=True)
     before = node(service(WORKS, backup))
     broken = on_port(81, replace(SILENT, is_idle_backup=True))

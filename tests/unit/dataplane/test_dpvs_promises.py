@@ -434,7 +434,7 @@ async def test_a_start_without_the_agent_withdraws_only_if_nothing_forwards(
     try:
         assert not await waiting.wait(stopping, Mock())
         assert not withdraw.called
-        clock.monotonic.return_value = dpvs_start.PATIENCE + 1
+        clock.monotonic.return_value = dpvs_start.MAX_SILENCE + 1
         assert not await waiting.wait(stopping, Mock())
         assert withdraw.call_count == withdrawals
     finally:

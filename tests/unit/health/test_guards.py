@@ -9,7 +9,7 @@ from keepalive_py.config.model import SorryServer
 from keepalive_py.health.decision import decide
 from keepalive_py.health.events import ServerReleased
 from keepalive_py.health.guards import damping, depool
-from keepalive_py.health.membership import is_moving
+from keepalive_py.health.membership import needs_ticks
 from keepalive_py.health.verdict import Passed
 
 INTERVAL = 1.0  # of a Check in a Scenario
@@ -63,7 +63,12 @@ def test_who_goes_down_beyond_the_threshold_is_held_and_seen_to_be() -> None:
     assert scenario.pool() == {3: 1, 4: 1}
     after_failures(scenario, 3, 4)
     assert scenario.pool() == {3: 1, 4: 1}
-    assert [server.held for server in scenario.services[0].servers] == [False, False, True, True]
+    assert [server.kept_despite_failure for server in scenario.services[0].servers] == [
+        False,
+        False,
+        True,
+        True,
+    ]
     why = "depool_threshold 50%, 2 of 2 needed serve"
     assert [line for line in scenario.logs() if line.startswith("Keeping")] == [
         f"Keeping service {name(host)} in VS {VIP} although it is down: {why}" for host in (3, 4)
@@ -99,7 +104,7 @@ def test_one_that_is_held_leaves_when_a_check_takes_its_weight() -> None:
     scenario = Scenario(config(vs(rs(1, *checks), depool_threshold=50))).until(3)
     scenario.answers["a"] = REFUSED
     assert scenario.until(8).pool() == {1: 1}
-    assert scenario.services[0].servers[0].held
+    assert scenario.services[0].servers[0].kept_despite_failure
     scenario.answers["b"] = Passed(weight=0)
     scenario.forget()
     assert scenario.until(12).pool() == {}
@@ -190,10 +195,10 @@ def test_a_server_that_comes_back_gets_its_weight_in_steps() -> None:
     scenario.down.clear()
     scenario.until(4)
     assert scenario.pool() == {1: 10, 2: 100}
-    assert is_moving(scenario.services[0])
+    assert needs_ticks(scenario.services[0])
     seen = {later: scenario.tick(4 + later).pool()[1] for later in (1, 2, 3, 10, 17, 18)}
     assert seen == {1: 10, 2: 20, 3: 20, 10: 60, 17: 90, 18: 100}
-    assert not is_moving(scenario.services[0])
+    assert not needs_ticks(scenario.services[0])
     assert [line for line in scenario.logs() if line.startswith("Slow start")] == [
         f"Slow start of service {name(1)} of VS {VIP}: weight 10, 20 s",
         f"Slow start of service {name(1)} of VS {VIP} is over: weight 100",
@@ -256,7 +261,7 @@ def test_a_server_that_flaps_is_left_out_until_it_has_been_quiet() -> None:
     assert scenario.tick(scenario.now + 900).pool() == {2: 1}
     assert left > damping.SUPPRESS
     assert scenario.tick(scenario.now + 600).pool() == {1: 1, 2: 1}
-    assert not is_moving(scenario.services[0])
+    assert not needs_ticks(scenario.services[0])
 
 
 def test_the_last_server_is_never_left_out() -> None:
@@ -277,7 +282,7 @@ def test_it_steps_in_before_one_that_is_down_is_held() -> None:
     assert scenario.pool() == {3: 1, 4: 1}
     after_failures(scenario, 3)
     assert scenario.pool() == {1: 1, 4: 1}
-    assert not any(server.held for server in scenario.services[0].servers)
+    assert not any(server.kept_despite_failure for server in scenario.services[0].servers)
 
 
 def test_it_steps_in_when_the_others_lose_their_weight() -> None:

@@ -301,7 +301,7 @@ def test_our_own_trouble_moves_nothing() -> None:
     assert life.checker(1).last == Unknown(Reason.NO_DESCRIPTORS)
 
 
-def test_our_own_trouble_between_failures_does_not_excuse_them() -> None:
+def test_our_own_trouble_between_failures_does_not_cancel_them() -> None:
     life = Scenario(config(vs(rs(1, Check(name="a", retry=1))))).until(1.0)
     life.answers = {"a": REFUSED}
     life.until(2.0)

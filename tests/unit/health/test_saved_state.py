@@ -12,14 +12,14 @@ from health_scenario import Check, Scenario, config, rs, vs
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from strategies import loaded
-from test_health_laws import HERE, act, actions, check_invariants, configs
+from test_health_properties import HERE, act, actions, check_invariants, configs
 
 from keepalive_py.config.model import Config, SorryServer
 from keepalive_py.health.checker_state import CheckState
 from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.health.membership import tick
-from keepalive_py.health.saved_state import SavedState, check_key, remembered
+from keepalive_py.health.saved_state import SavedState, check_key, encode_service
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
 from keepalive_py.plan.desired import desired
@@ -29,7 +29,7 @@ WALL = 1_700_000_000.0
 
 def kept(services: Sequence[ServiceState], now: float) -> list[dict[str, Any]]:
     """What is remembered, over the file and back."""
-    values = [remembered(service, now, WALL, lambda checker: None) for service in services]
+    values = [encode_service(service, now, WALL, lambda checker: None) for service in services]
     return list(json.loads(json.dumps(values)))
 
 
@@ -169,7 +169,7 @@ def test_between_the_bounds_of_the_hysteresis_the_quorum_stays_as_it_was() -> No
 def test_when_a_check_runs_next_is_kept() -> None:
     first = config(vs(rs(1)))
     before = Scenario(first).until(3)
-    values = [remembered(before.services[0], 3.0, WALL, lambda checker: 3.5)]
+    values = [encode_service(before.services[0], 3.0, WALL, lambda checker: 3.5)]
     memory = SavedState(values, 100.0, WALL + 10)
     services, _ = start(first, 100.0, recall=memory.restore)
     (due,) = memory.due.values()

@@ -189,7 +189,7 @@ def test_only_users_of_one_group_share_a_service() -> None:
     assert sharing(one, allocate(one, NO_MARKS, {})) == ((0, 2), (1,), (0, 2))
 
 
-# ----------------------------------------------------------------------------- laws
+# ----------------------------------------------------------------------------- properties
 
 addresses = st.integers(1, 12)
 ports = st.sampled_from([0, 80, 81, 443])

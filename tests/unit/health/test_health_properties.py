@@ -128,7 +128,7 @@ def check_invariants(service: ServiceState) -> None:
             assert 0 <= checker.failures <= checker.config.retry
         assert 10 <= server.share <= 100
         assert (server.share == 100) is (server.ramp_since is None)
-        assert not (server.held and (server.alive or not vs.depool_threshold))
+        assert not (server.kept_despite_failure and (server.alive or not vs.depool_threshold))
         assert not (server.suppressed and not vs.damping_half_life)
         if not (vs.depool_threshold or vs.damping_half_life):
             assert server.serving is server.alive
