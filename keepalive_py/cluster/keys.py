@@ -20,10 +20,12 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.stored import NEWER, Format, Json, Unreadable, typed
 
-__all__ = ["Keys", "find_mistakes", "parse_record"]
+__all__ = ["SINGLE_KEY", "Keys", "find_mistakes", "parse_record"]
 
 T = TypeVar("T")
 
+# A key is named by what follows the prefix of its kind. The only key of a kind is the prefix itself.
+SINGLE_KEY: Final = ""
 MAX_PROBLEMS: Final = 20  # for each kind of key
 # By annotation. Annotations are strings here, because of `from __future__ import annotations`.
 FIELD_TYPES: Final[dict[Any, type]] = {"str": str, "int": int, "bool": bool}

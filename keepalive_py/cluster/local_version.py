@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.cluster.decisions.turns import Version
 from keepalive_py.cluster.versions import digest_of, parse_version
@@ -37,6 +37,16 @@ class Trial:
     is_edit: bool = False  # an operator has written the version into the file of this node
 
 
+class SavedState(NamedTuple):
+    """The attributes of `LocalVersion` that are in its file."""
+
+    running: Version | None
+    trial: Trial | None
+    failed: Version | None
+    edit: str
+    published_digest: str
+
+
 class LocalVersion:
     """This node's state of the rollout, and a store of the texts that the state refers to."""
 
@@ -61,24 +71,16 @@ class LocalVersion:
         if saved is not None:
             self.running, self.trial, self.failed, self.edit, self.published_digest = saved
 
-    def _parse(self, saved: Json) -> tuple[Version | None, Trial | None, Version | None, str, str] | None:
+    def _parse(self, saved: Json) -> SavedState | None:
         if typed(saved["cluster"], str) != self._cluster:
             return None
         number = typed(saved["version"], int)
-        trial = None
-        value = saved.get("trial")
-        if value:
-            trial = Trial(
-                parse_version("", value["version"]),
-                tuple(map(str, value["before"])),
-                typed(value["previous"], str),
-                typed(value["generation"], int),
-                typed(value["attempts"], int),
-                typed(value.get("is_edit", False), bool),
-            )
+        trial = _parse_trial(saved["trial"]) if saved.get("trial") else None
         running = parse_version("", saved.get("running") or {"number": number}) if number else None
         failed = parse_version("", saved["failed"]) if saved.get("failed") else None
-        return running, trial, failed, typed(saved.get("edit", ""), str), typed(saved.get("offered", ""), str)
+        edit = typed(saved.get("edit", ""), str)
+        published_digest = typed(saved.get("offered", ""), str)
+        return SavedState(running, trial, failed, edit, published_digest)
 
     async def save(self, *contents: bytes | None) -> None:
         """Write the given texts to the store, and then the state. None in `contents` is skipped.
@@ -135,6 +137,17 @@ class LocalVersion:
         copy = os.path.join(os.path.dirname(path), f".{name}")  # hidden from the patterns of includes
         write_atomic(copy, content, durable=True)
         return copy
+
+
+def _parse_trial(value: Json) -> Trial:
+    return Trial(
+        parse_version("", value["version"]),
+        tuple(map(str, value["before"])),
+        typed(value["previous"], str),
+        typed(value["generation"], int),
+        typed(value["attempts"], int),
+        typed(value.get("is_edit", False), bool),
+    )
 
 
 def _trial_json(trial: Trial) -> Json:

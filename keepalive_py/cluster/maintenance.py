@@ -12,7 +12,7 @@ from typing import Final
 
 from keepalive_py.cluster.decisions.lock import may_acquire, must_release, must_take
 from keepalive_py.cluster.etcd import EtcdError, Item
-from keepalive_py.cluster.keys import Keys, parse_record
+from keepalive_py.cluster.keys import SINGLE_KEY, Keys, parse_record
 from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
@@ -66,9 +66,6 @@ class MaintenanceLock:
     lock while it has such a drain, and between `acquire` and `release`. The task `run` corrects the key
     accordingly. All writes go through `MutationLog.change`, a compare-and-swap that calls back with the
     present value.
-
-    `update` and `keys` name each key by what follows its prefix. The lock's key is the prefix itself, so its
-    name is "".
     """
 
     def __init__(self, node: str, drain: Callable[[], Drain | None] = lambda: None) -> None:
@@ -77,7 +74,7 @@ class MaintenanceLock:
         self._node = node
         self._drain = drain
         self._stored_outage: Outage | None = None
-        # The outage that `acquire` was called with, until `release`. `_stored_outage` is what etcd has.
+        # Set from `acquire` until `release`.
         self._requested_outage: Outage | None = None
         self._writing = asyncio.Lock()
 
@@ -87,18 +84,18 @@ class MaintenanceLock:
         return _active(self._stored_outage)
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
-        item = items.get("")
+        item = items.get(SINGLE_KEY)
         if item is not None or is_complete:
             self._stored_outage = self.read(item)
             self.changed.set()
 
     def read(self, item: Item | None) -> Outage | None:
         """Return None if there is no outage, it has expired, or the value is unreadable."""
-        return _active(self.keys.read("", None if item is None else item.value))
+        return _active(self.keys.read(SINGLE_KEY, None if item is None else item.value))
 
     def check_free(self, outage: Outage | None) -> None:
         """Raise ApiError if another node has the lock, or if the key is unreadable."""
-        error = self.keys.unreadable.get("")
+        error = self.keys.unreadable.get(SINGLE_KEY)
         if error:
             raise unavailable(
                 f"the maintenance lock is {error}", "force it if no other node is out of service"

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
 from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
+from keepalive_py.cluster.keys import SINGLE_KEY
 from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
 from keepalive_py.cluster.mutation_log import MutationLog
@@ -106,8 +107,16 @@ class Membership:
             client, self.node, self._describe, partial(self._nodes.by_name.get, self.node)
         )
         self._rollout.on_running = self._presence.on_change
-        # Route the keys to the parts by prefix. These three get their keys through the mutation log, which
-        # replaces a value that a restored etcd has set back. The parts in `followed` get theirs directly.
+        self._follower = self._create_follower()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._is_configured = False
+
+    def _create_follower(self) -> Follower:
+        """Route the keys of etcd to the parts, by prefix."""
+        client = self._client
+        mutation_log = self._mutation_log
+        # These three get their keys through the mutation log, which replaces a value that a restored etcd has
+        # set back. The parts in `followed` get theirs directly.
         mutation_log.readers = {
             OVERRIDES: self._overrides,
             MAINTENANCE: self._lock,
@@ -127,19 +136,16 @@ class Membership:
             partial(self._overrides.run, mutation_log),
             partial(self._registrations.follow, client),
         )
-        self._follower = Follower(client, mutation_log, followed, self._position, self._on_read, writers)
-        self._tasks: list[asyncio.Task[None]] = []
-        self._is_configured = False
+        return Follower(client, mutation_log, followed, self._position, self._on_read, writers)
 
     async def start(self, timeout: float) -> None:
         """Return when the state of the cluster is applied, or after the timeout."""
         for part in (self._position, self._mutation_log, self._registrations, self._rollout.local):
             await part.load()
-        # Apply the saved values first, in case etcd does not answer. Each of these parts has a single key,
-        # whose name below its prefix is "".
+        # Apply the saved values first, in case etcd does not answer.
         for name in (MAINTENANCE, CONFIGURATION):
             await self._mutation_log.readers[name].update(
-                {"": self._mutation_log.item(name)}, is_complete=False
+                {SINGLE_KEY: self._mutation_log.item(name)}, is_complete=False
             )
         self._tasks = [start_loop(self._follower.run, "cluster")]
         with contextlib.suppress(TimeoutError):

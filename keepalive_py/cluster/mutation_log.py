@@ -10,6 +10,13 @@ applying the newer mutation and writes it back. `decisions.mutations` has the ru
 The record of a deletion is removed after a retention time. The *horizon* is the time up to which that has
 happened.
 
+For example:
+
+1. An operator drains a server at 10:00. etcd is backed up.
+2. The drain is deleted at 10:30. The key goes, and its record says "deleted at 10:30".
+3. etcd is restored, and shows the drain of 10:00 again.
+4. The nodes know the newer deletion. They ignore the drain, and one of them deletes the key again.
+
 Mutations flow in two directions:
 
 - From etcd: the follower calls `update`, and `_apply_newest` passes the values that apply to the `readers`.
@@ -46,6 +53,7 @@ DELETED_BY: Final = "deleted_by"
 COVERED: Final = "covered"
 # Seconds by which a key's lease outlasts the `expires_at` in its value.
 LEASE_SLACK: Final = 60.0
+NEVER_WRITTEN: Final = Mutation(time=0.0, step=0, value=None)  # such a key counts as deleted
 MAX_ATTEMPTS: Final = 5
 COLLECT_INTERVAL: Final = 3600.0  # seconds
 
@@ -111,7 +119,7 @@ class MutationLog:
         created_at = times_of(items[name].value).created_at
         if RECORDS + name not in items and 0 < created_at < seen_at:
             # Step 1 ranks the deletion just above the write that created the key.
-            self.known.setdefault(name, Mutation(created_at, 1, None, time.time()))
+            self.known.setdefault(name, Mutation(time=created_at, step=1, value=None, noted_at=time.time()))
 
     # ------------------------------------------------------------ from etcd
 
@@ -142,7 +150,7 @@ class MutationLog:
         mutation = self.keys.read(name, record.value)
         now = time.time()
         if name in self.keys.unreadable:  # apply the key as it is, and write nothing
-            return Decision(Mutation(0.0, 0, key.value), self.known.get(name), Action.NONE)
+            return Decision(Mutation(time=0.0, step=0, value=key.value), self.known.get(name), Action.NONE)
         is_rewritten = key.value is not None and key.revision > record.revision
         # A value without `created_at` gets the time at which the watch showed it. That time is known only for
         # the watched items, not for those that `change` has just fetched.
@@ -162,35 +170,40 @@ class MutationLog:
         `just_written` is a mutation that this node has just written, and that the watch may not have shown
         yet.
         """
+        notifies_unchanged = is_complete or just_written is not None
         async with self._applying:
             before = dict(self.known)
             changed = {}
             for name in sorted(set(names) - {HORIZON}):
-                if just_written is not None and (
-                    name not in self.known or just_written.rank > self.known[name].rank
-                ):
-                    self.known[name] = just_written
-                decision = self._decide(name, self._watched_items)
-                self.known.pop(name, None)
-                if decision.known is not None:
-                    self.known[name] = decision.known
-                self._names_to_write.discard(name)
-                if decision.action is not Action.NONE:
-                    self._names_to_write.add(name)
-                # Tell the readers only of changed values, except after a full read or a write of this node.
-                # Without any mutation, the key counts as deleted.
-                mutation = decision.mutation or Mutation(0.0, 0, None)
-                applied_value = self._reader_values.pop(name, None)
-                if applied_value != mutation.value or is_complete or just_written is not None:
-                    changed[name] = mutation
+                if just_written is not None:
+                    self._remember_if_newer(name, just_written)
+                mutation = self._resolve(name)
+                previous_value = self._reader_values.pop(name, None)
                 if mutation.value is not None:
                     self._reader_values[name] = mutation.value
+                if previous_value != mutation.value or notifies_unchanged:
+                    changed[name] = mutation
             if self.known != before:
                 mutations = {name: asdict(mutation) for name, mutation in self.known.items()}
                 await asyncio.to_thread(
                     self._state.save, FILE, {"cluster": self._cluster, "orders": mutations}
                 )
             await self._notify_readers(changed, is_complete=is_complete)
+
+    def _remember_if_newer(self, name: str, mutation: Mutation) -> None:
+        if name not in self.known or mutation.rank > self.known[name].rank:
+            self.known[name] = mutation
+
+    def _resolve(self, name: str) -> Mutation:
+        """Return the mutation that applies to a key. Update `known`, and note whether etcd needs a write."""
+        decision = self._decide(name, self._watched_items)
+        self.known.pop(name, None)
+        if decision.known is not None:
+            self.known[name] = decision.known
+        self._names_to_write.discard(name)
+        if decision.action is not Action.NONE:
+            self._names_to_write.add(name)
+        return decision.mutation or NEVER_WRITTEN
 
     async def _notify_readers(self, mutations: Mapping[str, Mutation], *, is_complete: bool) -> None:
         for prefix, reader in self.readers.items():
@@ -210,15 +223,7 @@ class MutationLog:
         with WriteFailures() as failures:
             while True:
                 self._needs_write.clear()
-                for name in sorted(self._names_to_write):
-                    try:
-                        await self._write_back(name)
-                    except EtcdError as error:
-                        await failures.wait_after(f"{RECORDS}{name}", error)
-                        self._needs_write.set()
-                        break
-                else:
-                    failures.clear()
+                await self._write_back_all(failures)
                 try:
                     async with asyncio.timeout(COLLECT_INTERVAL):
                         await self._needs_write.wait()
@@ -226,6 +231,17 @@ class MutationLog:
                 # become old enough to be removed.
                 except TimeoutError:
                     await self._apply_newest(self.known)
+
+    async def _write_back_all(self, failures: WriteFailures) -> None:
+        """Write what etcd lacks. At the first failure, pause and ask `run` for another round."""
+        for name in sorted(self._names_to_write):
+            try:
+                await self._write_back(name)
+            except EtcdError as error:
+                await failures.wait_after(f"{RECORDS}{name}", error)
+                self._needs_write.set()
+                return
+        failures.clear()
 
     async def _write_back(self, name: str) -> None:
         """Write what etcd lacks for one key. If the transaction fails because the key has changed, the watch
@@ -247,7 +263,7 @@ class MutationLog:
             if await self._client.commit(expected, writes):
                 log.event(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
         elif decision.action is Action.COLLECT:
-            horizon = Mutation(0.0, 0, None, max(mutation.noted_at, self._horizon()))
+            horizon = Mutation(time=0.0, step=0, value=None, noted_at=max(mutation.noted_at, self._horizon()))
             expected[RECORDS + HORIZON] = self._watched_items.get(RECORDS + HORIZON, ABSENT).revision
             await self._client.commit(
                 expected, [Write(RECORDS + name, None), _record_write(HORIZON, horizon)]

@@ -49,10 +49,10 @@ FIELDS: Final = (
 )  # fmt: skip
 # Fields of the API's requests, with what a key has in their place.
 ONLY_IN_REQUESTS: Final = {"seconds": "`expires_at`", "service": "SERVER@SERVICE as the name of the key"}
-# The three spellings of a service: `[ADDRESS]:PROTOCOL:PORT`, `[GROUP]:INDEX` where the name does not look
-# like an address, and `FWM MARK`.
 SERVICE: Final = re.compile(
-    r"\[(?P<address>[^\]]+)\]:(tcp|udp|sctp):\d+|\[(?![\d.]+\]|.*:.*\]).+\]:\d+|FWM \d+"
+    r"\[(?P<address>[^\]]+)\]:(tcp|udp|sctp):\d+"  # [ADDRESS]:PROTOCOL:PORT
+    r"|\[(?![\d.]+\]|.*:.*\]).+\]:\d+"  # [GROUP]:INDEX, where the name does not look like an address
+    r"|FWM \d+"
 )
 
 
@@ -102,6 +102,9 @@ class ClusterOverrides:
                 values.pop(key_of(name), None)
             else:
                 values[key_of(name)] = value
+        await self._apply_values(values, present)
+
+    async def _apply_values(self, values: Mapping[Key, Value], present: Overrides) -> None:
         # `OverrideTable.change` takes a single operator to name for deletions, so group the targets by that.
         for author in dict.fromkeys(value.deleted_by for value in values.values()):
             wanted = {

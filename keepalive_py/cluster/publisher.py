@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.decisions.turns import Version
-from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.keys import SINGLE_KEY, Keys
 from keepalive_py.cluster.local_version import LocalVersion
 from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.switch import FileSwitch
@@ -107,12 +107,14 @@ class Publisher:
                 return replace(turns.as_rollback(version), replaces=replaced)
 
             version = await self._write(draft, content, derive_version)
-            # `local.edit` is the copy of an edit that a version has overwritten, and is shown as a problem.
-            # This publication ends the problem, unless another operator's edit was overwritten meanwhile.
-            if replaced_edit and self._local.edit == replaced_edit:
-                self._local.edit = ""
-                await self._local.save()
+            await self._clear_replaced_edit(replaced_edit)
             return version
+
+    async def _clear_replaced_edit(self, copy_path: str) -> None:
+        """End the problem that a version has overwritten an edit, unless that has happened again since."""
+        if copy_path and self._local.edit == copy_path:
+            self._local.edit = ""
+            await self._local.save()
 
     async def undo(self, reason: str, by: str) -> Version:
         """Stop the rollout, or revert the last one, on all nodes at once."""
@@ -130,11 +132,7 @@ class Publisher:
             draft = self._draft(content, by, f"{title}: {reason}" if reason else title, at_once=True)
 
             def derive_version(newest: Version | None) -> Version:
-                if (
-                    newest is not None
-                    and newest.identity != undone.identity
-                    and newest.digest != draft.digest
-                ):
+                if newest is not None and _is_concurrent_change(newest, undone, draft):
                     raise ApiError(
                         409, "changed", f"version {newest.number} was published meanwhile", SEE_HISTORY
                     )
@@ -164,8 +162,8 @@ class Publisher:
 
         def choose(value: str | None) -> Change | None:
             nonlocal version
-            newest = self._keys.read("", value)
-            error = self._keys.unreadable.get("")
+            newest = self._keys.read(SINGLE_KEY, value)
+            error = self._keys.unreadable.get(SINGLE_KEY)
             if error:
                 raise ApiError(
                     409, "unreadable", f"the newest version is {error}", "see `keepalive-ctl status`"
@@ -175,13 +173,7 @@ class Publisher:
                 return None
             version = derive_version(newest)
             writes = self._versions.writes(version, packed)
-            # A rollback that interrupts a rollout records the interrupted version as failed in the history.
-            if (
-                newest is not None
-                and version.is_rollback
-                and _is_rolling_out(newest)
-                and not newest.is_rollback
-            ):
+            if newest is not None and _interrupts_rollout(version, newest):
                 writes += self._versions.writes(newest.with_failure(self._node, f"{draft.by} has stopped it"))
             return Change(encode_version(version), draft.created_at, also=writes)
 
@@ -228,6 +220,16 @@ def _is_already_published(draft: Version, newest: Version) -> bool:
         return True
     is_same = (draft.digest, draft.node, draft.at_once) == (newest.digest, newest.node, newest.at_once)
     return is_same and _is_rolling_out(newest)
+
+
+def _is_concurrent_change(newest: Version, undone: Version, draft: Version) -> bool:
+    """Return whether a version with another text than the undo's was published since the undo began."""
+    return newest.identity != undone.identity and newest.digest != draft.digest
+
+
+def _interrupts_rollout(version: Version, newest: Version) -> bool:
+    """Return whether `version` is a rollback that stops `newest`, which the history then shows as failed."""
+    return version.is_rollback and _is_rolling_out(newest) and not newest.is_rollback
 
 
 def _outdated_base_error(newest: Version, base: Version | None) -> ApiError:

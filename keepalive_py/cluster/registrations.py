@@ -51,6 +51,7 @@ REVIEW_INTERVAL: Final = 2.0  # seconds between two looks at the checks of kept 
 # A review visits all servers. So the interval is at least their number divided by this rate, in seconds.
 REVIEW_RATE: Final = 2000
 DEREGISTERED: Final = "deregistered"  # the field
+DEREGISTERED_TEXT: Final = ""  # the result of `format_server` if that field is true
 MAX_NAMED: Final = 5  # servers in a message
 
 FIELDS: Final = (WEIGHT, Field(name=DEREGISTERED, type="boolean", doc="The server has left its pool."))
@@ -173,7 +174,7 @@ class Registrations:
     def _apply_key(self, name: str, item: Item) -> None:
         """Apply the change of one key. An unreadable value leaves the server as it is."""
         text = self.keys.read(name, item.value)
-        if text == "" or is_deregistration(item):  # "": the value says that it is deregistered
+        if text == DEREGISTERED_TEXT or is_deregistration(item):
             self._remove(name)
         elif item.value is not None:
             self._forget_expiry(name)
@@ -212,22 +213,28 @@ class Registrations:
     async def _check_leases(self, client: EtcdClient) -> None:
         """Remove the servers whose key was deleted while its lease is alive: that was done on purpose."""
         for name, lease in list(self._unchecked_leases.items()):
-            is_alive = await client.has_lease(lease)
+            is_lease_alive = await client.has_lease(lease)
             # If both the lease and the key exist, etcd was restored meanwhile, and nobody has deregistered
             # the server.
-            is_alive = is_alive and (await client.get(SERVERS + name)).value is None
+            is_deregistered = is_lease_alive and (await client.get(SERVERS + name)).value is None
             # Ignore the answer if the key has changed during these requests.
             if self._unchecked_leases.get(name) == lease:
                 del self._unchecked_leases[name]
-                if is_alive:
+                if is_deregistered:
                     self._remove(name)
 
     async def _expire_missing(self, client: EtcdClient) -> None:
         """Handle the servers whose keys vanished while this node did not follow etcd.
 
-        Replay the missed changes to find the deregistered servers. The others count as expired unless they
-        return within MISSING_TIME.
+        Those that were not deregistered count as expired, unless they return within MISSING_TIME.
         """
+        await self._replay_missed_deregistrations(client)
+        await asyncio.sleep(MISSING_TIME)
+        self._expired.update(dict.fromkeys(sorted(self._missing)))
+        self._missing = set()
+        self._wake.set()
+
+    async def _replay_missed_deregistrations(self, client: EtcdClient) -> None:
         changes: dict[str, Item] = {}
         if self._missing and self._replay_from:
             with contextlib.suppress(TimeoutError, EtcdError):  # they may have been compacted
@@ -239,10 +246,6 @@ class Registrations:
             name = key.removeprefix(SERVERS)
             if name in self._missing and is_deregistration(item):
                 self._remove(name)
-        await asyncio.sleep(MISSING_TIME)
-        self._expired.update(dict.fromkeys(sorted(self._missing)))
-        self._missing = set()
-        self._wake.set()
 
     # ------------------------------------------------------------ pools
 
@@ -355,9 +358,9 @@ def servers_of(pools: PoolTexts) -> dict[str, str]:
 
 
 def format_server(name: str, fields: Json) -> str:
-    """Return the server as JSON text, or "" if it is deregistered. Raises ValueError."""
+    """Return the server as JSON text, or DEREGISTERED_TEXT. Raises ValueError."""
     if fields.get(DEREGISTERED) is True:
-        return ""
+        return DEREGISTERED_TEXT
     pool, _, endpoint = name.partition("/")
     server = parse_server(endpoint)
     if not NAME.fullmatch(pool):

@@ -18,7 +18,7 @@ from typing import Any
 from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Version
 from keepalive_py.cluster.etcd import ABSENT, EtcdError, Item
-from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.keys import SINGLE_KEY, Keys
 from keepalive_py.cluster.local_version import FILE, LocalVersion
 from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.nodes import Nodes
@@ -83,9 +83,9 @@ class Rollout:
         self._compared_digests = ("", "")
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
-        """Apply a change of the key CONFIGURATION, whose name below that prefix is empty."""
-        if "" in items or is_complete:
-            self.newest = self.keys.read("", items.get("", ABSENT).value)
+        """Apply a change of the key CONFIGURATION."""
+        if SINGLE_KEY in items or is_complete:
+            self.newest = self.keys.read(SINGLE_KEY, items.get(SINGLE_KEY, ABSENT).value)
             self.local.newest = self.newest
             self._is_history_repaired = False
             # A rollback should not wait for the end of a trial.
@@ -166,13 +166,9 @@ class Rollout:
 
     async def run(self) -> None:
         """Take each version when it is the turn of this node."""
-        local = self.local
         is_resumed = False
         pause = 0.0
-        # A complete version runs on the other nodes, so the cause of its failure was on this node. The
-        # restart may have removed that cause, so the failure is forgotten and the version is tried again.
-        if local.failed is not None and local.failed.is_complete and local.trial is None:
-            local.failed = None
+        self._forget_local_failure()
         # Without a shared file there is nothing to do. With one, the loop never ends.
         while self._block.config_file:
             self.changed.clear()
@@ -194,6 +190,15 @@ class Rollout:
                 await asyncio.sleep(pause)
             else:
                 await self.changed.wait()
+
+    def _forget_local_failure(self) -> None:
+        """After a restart, try a version again that has failed here although it is complete.
+
+        It runs on the other nodes, so the cause was on this node, and the restart may have removed it.
+        """
+        local = self.local
+        if local.failed is not None and local.failed.is_complete and local.trial is None:
+            local.failed = None
 
     async def _step(self, newest: Version) -> None:
         """Do this node's next step in the rollout of the newest version, if it has one."""
@@ -249,18 +254,24 @@ class Rollout:
             await self.local.save()
 
     async def _repair_history(self, newest: Version) -> None:
-        """Repair the stored texts of versions, in both directions.
-
-        - An earlier release saved no text of the running version on this node, so fetch that text from etcd.
-        - A restored etcd may lack the texts of the newest and the last good version, so write them back.
-        """
+        """Copy the missing texts of versions from etcd to this node, and the other way round."""
         running = self.local.running
         if running is not None and not running.digest:
-            content = await self._versions.content(running.number)
-            if content is not None:
-                known = newest if newest.number == running.number else running
-                self.local.running = replace(known, digest=digest_of(content))
-                await self.local.save(content)
+            await self._download_running_text(running, newest)
+        await self._upload_lost_texts(running, newest)
+        # If the newest version has changed meanwhile, the repair has to run again.
+        self._is_history_repaired = self.newest is newest
+
+    async def _download_running_text(self, running: Version, newest: Version) -> None:
+        """Fetch the text of the running version, which an earlier release did not save on the node."""
+        content = await self._versions.content(running.number)
+        if content is not None:
+            known = newest if newest.number == running.number else running
+            self.local.running = replace(known, digest=digest_of(content))
+            await self.local.save(content)
+
+    async def _upload_lost_texts(self, running: Version | None, newest: Version) -> None:
+        """Write back the texts of the newest and the last good version, which a restored etcd may lack."""
         good = turns.before_rollout(newest)
         if good is not None and running is not None and running.identity == good.identity:
             good = replace(running, is_complete=True)  # the same version, but with its author
@@ -270,11 +281,9 @@ class Rollout:
             content = await self.local.text(version.digest)
             if content is not None and await self._versions.content(version.number) != content:
                 condition = await self._mutation_log.condition(
-                    CONFIGURATION, lambda text: self.keys.read("", text) == newest
+                    CONFIGURATION, lambda text: self.keys.read(SINGLE_KEY, text) == newest
                 )
                 await self._versions.restore(version, content, condition)
-        # If the newest version has changed meanwhile, the check has to run again.
-        self._is_history_repaired = self.newest is newest
 
     async def _content(self, version: Version) -> bytes:
         content = await self.local.text(version.digest)
@@ -293,7 +302,7 @@ class Rollout:
     async def _write_if_still_newest(self, version: Version, change: Change) -> None:
         """Write a change unless the newest version has changed meanwhile."""
         await self._mutation_log.change(
-            CONFIGURATION, lambda value: change if self.keys.read("", value) == version else None
+            CONFIGURATION, lambda value: change if self.keys.read(SINGLE_KEY, value) == version else None
         )
 
     async def _publish_rollback(self, failed: Version, good: Version) -> None:

@@ -8,6 +8,12 @@ other node takes it. If some have taken it already, the previous version is publ
 A version is *complete*, or *good*, once all nodes have taken it. A *rollback* is a version that repeats the
 text of a good one. It gets no trial, and names itself as the last good version, so that no failure leads back
 to the version that it has undone.
+
+For example, node b publishes version 8 while the nodes a, b and c run version 7:
+
+    success:      b APPLY, a APPLY, c APPLY, c MARK_COMPLETE
+    fails on b:   b APPLY, b MARK_FAILED; no other node has taken it
+    fails on a:   b APPLY, a APPLY, a MARK_FAILED, a ROLL_BACK (version 9, with the text of 7)
 """
 
 from __future__ import annotations
@@ -115,8 +121,8 @@ class Progress:
 class Step(enum.Enum):
     WAIT = "wait"
     APPLY = "take"  # try the target
-    MARK_FAILED = "report"  # mark the newest version as failed
-    MARK_COMPLETE = "complete"  # mark it as complete
+    MARK_FAILED = "report"
+    MARK_COMPLETE = "complete"
     ROLL_BACK = "go back"  # publish the last good version again
 
 
@@ -240,12 +246,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
         return Step.WAIT
 
     if must_go_back(newest):
-        # The node on which the version has failed publishes the rollback, or else the first by name.
-        if newest.failed_on in nodes:
-            publisher = newest.failed_on
-        else:
-            publisher = min((name for name in nodes if not nodes[name].has_earlier_release), default=node)
-        return Step.ROLL_BACK if node == publisher else Step.WAIT
+        return Step.ROLL_BACK if _publishes_rollback(node, newest, nodes) else Step.WAIT
 
     # The wanted version has failed on this node. If it is complete, the other nodes keep running it.
     if nodes[node].failed.matches(wanted.identity):
@@ -255,8 +256,9 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
     waiting = [name for name in order if _has_yet_to_apply(nodes[name], wanted, newest)]
     if node in waiting:
         # A new version waits while its publishing node is absent, because the version may have killed that
-        # node. `order[0]` is the publishing node if that is present.
-        may_proceed = wanted.is_complete or wanted.is_rollback or order[0] == wanted.node
+        # node.
+        is_publisher_present = wanted.node in nodes
+        may_proceed = wanted.is_complete or wanted.is_rollback or is_publisher_present
         is_turn = waiting[0] == node and may_proceed
         return Step.APPLY if is_turn or wanted.at_once else Step.WAIT
 
@@ -264,6 +266,14 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
     if not waiting and not wanted.is_complete and order[-1] == node:
         return Step.MARK_COMPLETE
     return Step.WAIT
+
+
+def _publishes_rollback(node: str, failed: Version, nodes: Mapping[str, Progress]) -> bool:
+    """The node on which the version has failed publishes the rollback, or else the first by name."""
+    if failed.failed_on in nodes:
+        return node == failed.failed_on
+    capable = (name for name in nodes if not nodes[name].has_earlier_release)
+    return node == min(capable, default=node)
 
 
 def _has_yet_to_apply(progress: Progress, wanted: Version, newest: Version) -> bool:

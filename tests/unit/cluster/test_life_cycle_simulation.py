@@ -26,7 +26,7 @@ def test_no_history_has_a_violation():
         (LifeCycle, "hold_reasons", lambda *_: [], "held:"),
         (life_cycle, "is_damaged", lambda *_: False, "held:"),
         (SharedText, "load", lambda _, files: files, "held:"),
-        (Trials, "_keep_edit", AsyncMock(), "lost:"),
+        (Trials, "_back_up_unpublished_edit", AsyncMock(), "lost:"),
         (Rollout, "_origin_of", lambda *_: VersionOrigin.NEW, "undo:"),
     ],
 )
