@@ -38,6 +38,8 @@ class ApplicationServer(Server):
 
     It keeps the switchable behaviours of `Server`, so that one of several servers with the same application
     can fail. `handlers` is the attribute `server` of the runner that `start_application` returns.
+
+        check --TCP--> ApplicationServer --Unix socket pair--> aiohttp's handlers --> application
     """
 
     def __init__(self, handlers: web.Server, name: str) -> None:

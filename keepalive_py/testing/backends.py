@@ -76,7 +76,6 @@ class Backends:
     """
 
     def __init__(self, chosen: BackendChoice | Mapping[str, BackendChoice] | None = None) -> None:
-        # Whether checks of loopback addresses are redirected too.
         self._is_complete = chosen is not None
         self._common: BackendChoice | None = None
         self._named: Mapping[str, BackendChoice] = {}
@@ -136,18 +135,22 @@ class Backends:
         with inside(None):
             # The first check of a target creates its backend, so the order decides the backend's protocol.
             for server, check in sorted(self._checks(config), key=lambda pair: _precedence(pair[1])):
-                target = target_of(check)
-                if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
-                    continue
-                if target not in self._backends:
-                    named = self._named_choice(server, check)
-                    if named is None and self._is_real(check, sandbox):
-                        continue
-                    await self._open_blackhole()
-                    self._backends[target] = await self._create(check, named)
-                if target not in self._by_server.setdefault(str(server), []):
-                    self._by_server[str(server)].append(target)
-                _derive_answers(self._backends[target], check)
+                await self._provide_backend(server, check, sandbox)
+
+    async def _provide_backend(self, server: Endpoint, check: NetworkCheckConfig, sandbox: Sandbox) -> None:
+        target = target_of(check)
+        if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
+            return  # a ping can use any backend of its host
+        if target not in self._backends:
+            named = self._named_choice(server, check)
+            if named is None and self._is_real(check, sandbox):
+                return
+            await self._open_blackhole()
+            self._backends[target] = await self._create(check, named)
+        server_targets = self._by_server.setdefault(str(server), [])
+        if target not in server_targets:
+            server_targets.append(target)
+        _derive_answers(self._backends[target], check)
 
     def _named_choice(self, server: Endpoint, check: NetworkCheckConfig) -> BackendChoice | None:
         """Return the backend that the test has given for this check by name, if any."""
@@ -322,9 +325,11 @@ def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
             if url.status and not any(first <= status <= last for first, last in url.status):
                 lowest_accepted, _ = url.status[0]
                 answers[url.path] = Answer(lowest_accepted, b"")
-    elif isinstance(check, UdpCheck) and check.require_reply and check.require_reply[0]:
-        padded = check.require_reply[0].ljust(check.min_reply_length, b"\0")
-        answers[""] = Answer(body=padded[: check.max_reply_length])
+    elif isinstance(check, UdpCheck) and check.require_reply:
+        expected, _mask = check.require_reply
+        if expected:
+            padded = expected.ljust(check.min_reply_length, b"\0")
+            answers[""] = Answer(body=padded[: check.max_reply_length])
     backend.derived = dict(answers)
 
 

@@ -78,11 +78,8 @@ class Checkout(CheckoutFiles):
             is_template &= os.path.abspath(config) == os.path.abspath(main)
             main = find_template(os.fspath(config))
             self._texts = {}
-        elif config is not None and Path(main) == self._home / CONFIG_FILE:
-            Path(main).write_text(config)
         elif config is not None:
-            # The main file is the user's own and must not be overwritten, so the text is kept in memory.
-            self._texts = {main: config}
+            self._replace_text(main, config)
         if isinstance(values, Mapping):
             (self._home / VALUES_FILE).write_text(json.dumps(dict(values), indent=1, default=str))
             values = self._home / VALUES_FILE
@@ -93,6 +90,13 @@ class Checkout(CheckoutFiles):
             options = replace(options, config_file=main, template=None)
         self.directory = main_directory(options)
         return options
+
+    def _replace_text(self, main: str, text: str) -> None:
+        if Path(main) == self._home / CONFIG_FILE:
+            Path(main).write_text(text)
+        else:
+            # The main file is the user's own and must not be overwritten, so the text is kept in memory.
+            self._texts = {main: text}
 
     def source(self, options: Options) -> Source:
         """Return the source to parse: this checkout, or the rendered template with its includes."""

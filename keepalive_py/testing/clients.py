@@ -14,9 +14,10 @@ from typing import Final
 
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.health.decision import shown
+from keepalive_py.health.service_state import ServiceState
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
-from keepalive_py.net import Endpoint, Family, parse_address
+from keepalive_py.net import Address, Endpoint, Family, parse_address
 from keepalive_py.observer.detector import MAX_PROBE_INTERVAL
 from keepalive_py.observer.kernel_source import POLL_INTERVAL
 from keepalive_py.observer.source import Counts, Reading
@@ -79,21 +80,8 @@ class SimulatedClients:
                 own.append(service.vs.endpoint.address)
             for server in service.servers:
                 _, weight = shown(service, server)
-                if not weight:
-                    continue
-                address = server.rs.endpoint.address
-                # Build the key by which the observer knows the server: its address, the virtual address
-                # unless the answers pass this node, and the port. Of several possible names, take a fixed
-                # one.
-                way, name = min(names_of(service, server.rs), key=lambda pair: (pair[0].name, pair[1]))
-                if name == address.packed:  # the name has no port
-                    name = encode_endpoint(address, ANY_PORT)
-                port = name[-PORT_FIELD_SIZE:]
-                if way.sees_answers:
-                    virtual = b""
-                else:
-                    virtual = (own[0] if own else ANY_ADDRESS[way.inner]).packed
-                yield Target(way, address.packed + virtual + port), server.rs.endpoint
+                if weight:
+                    yield _observer_target(service, server.rs, own), server.rs.endpoint
 
     def counts(self, target: Target) -> Counts:
         return Counts(self._begun[target], self._completed[target])
@@ -116,3 +104,20 @@ class SimulatedClients:
 
     async def close(self) -> None:
         self._members = Members()
+
+
+def _observer_target(service: ServiceState, rs: RealServer, virtual_addresses: list[Address]) -> Target:
+    """Build the key by which the observer knows a server:
+
+    server address | virtual address, unless the answers pass this node | port
+    """
+    address = rs.endpoint.address
+    # Of several possible names, always take the same one.
+    way, name = min(names_of(service, rs), key=lambda pair: (pair[0].name, pair[1]))
+    if name == address.packed:  # the name has no port
+        name = encode_endpoint(address, ANY_PORT)
+    port = name[-PORT_FIELD_SIZE:]
+    if way.sees_answers:
+        return Target(way, address.packed + port)
+    virtual = virtual_addresses[0] if virtual_addresses else ANY_ADDRESS[way.inner]
+    return Target(way, address.packed + virtual.packed + port)

@@ -4,6 +4,9 @@ It replaces the time of the loop: timeouts, sleeps, intervals of checks, retries
 hold-down times of the announcer all wait for `advance`. That jumps from one deadline to the next, and runs
 all that is due before it continues. No real time is spent on a timer.
 
+    run the ready callbacks -> wait for sockets and threads -> jump to the next deadline -> repeat
+    |-------------------- `settle` -----------------------|
+
 Sockets and threads do not follow the clock, so before each jump it waits in real time for their work:
 
 - Each function in `busy` returns the work that is in progress. Work that takes longer than IDLE_TIMEOUT is

@@ -102,11 +102,12 @@ class Confinement:
             path and self._checkout.path(path) for path in (files.ca, files.certificate, files.key)
         )
         written = filter(None, (files.certificate, files.key))
-        if not all(
-            self._sandbox.owns_path(path) or os.path.exists(self._checkout.path(path)) for path in written
-        ):
+        if not all(map(self._is_available, written)):
             certificate = key = None
         return replace(files, ca=ca, certificate=certificate, key=key)
+
+    def _is_available(self, path: str) -> bool:
+        return self._sandbox.owns_path(path) or os.path.exists(self._checkout.path(path))
 
     def _globals(self, settings: GlobalDefs) -> GlobalDefs:
         switches = () if self.may_reach_snmp(settings.snmp_socket) else SNMP_SWITCHES

@@ -102,6 +102,12 @@ def instance_name(name: str, known: Collection[str]) -> str:
     return name if name in known else str(name).removeprefix("vrrp_instance ").strip("()")
 
 
+def _no_such_field(kind: str, name: str) -> UnknownName:
+    available = ", ".join(FIELDS[kind]) or "its kind"
+    other_kinds = ", ".join(sorted(other for other, field_names in FIELDS.items() if name in field_names))
+    return UnknownName(f"{kind} has no {name}, only {available}; these kinds have one: {other_kinds}")
+
+
 @dataclass(frozen=True, slots=True)
 class Criteria:
     """A filter of recorded events. A field that is None matches any value."""
@@ -124,11 +130,7 @@ class Criteria:
         kind = choose("kind of event", FORMER_KINDS.get(kind, kind), FIELDS)
         given = {name: value for name, value in written.items() if value is not None}
         for name in given.keys() - FIELDS[kind]:
-            others = ", ".join(
-                sorted(other_kind for other_kind, field_names in FIELDS.items() if name in field_names)
-            )
-            own = ", ".join(FIELDS[kind]) or "its kind"
-            raise UnknownName(f"{kind} has no {name}, only {own}; these kinds have one: {others}")
+            raise _no_such_field(kind, name)
         reasons = {*REASONS.get(kind, ()), *(event.reason for event in seen if event.kind == kind)}
         readers: dict[str, Callable[[Any], str]] = {
             "server": canonical,

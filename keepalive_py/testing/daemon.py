@@ -63,7 +63,16 @@ DrainRequest = Callable[[DrainRequests, Mapping[str, Any], str], Awaitable[objec
 
 class Daemon(Faults, Expectations):
     """A daemon on a simulated host. Created by `run_daemon`, by the fixtures `mock_daemon` and `live_daemon`,
-    or as a node of a pair."""
+    or as a node of a pair.
+
+    `runtime` stands for the daemon's process, and `environment` for its machine:
+
+        call              runtime                     environment
+        first `start`     begins                      stays
+        `stop`            ends                        stays
+        `kill`            ends in the background      is replaced, as by a reboot
+        further `start`   is replaced, and begins     stays
+    """
 
     def __init__(self, runtime: InProcessDaemon, environment: InProcessEnvironment) -> None:
         self.runtime = runtime
@@ -242,14 +251,19 @@ class Daemon(Faults, Expectations):
         ]
         if not checkers:
             criteria = format_criteria({"real server": server, "of service": service, "with a": check})
-            names = ", ".join(sorted({str(real.rs.endpoint) for real in self._servers(None, None)}))
-            text = f"no check of {criteria}; real servers: {names or 'none'}"
-            try:
-                self.environment.names.require(wanted_service, wanted_server, kind)
-            except UnknownName as error:
-                text += f"\n{error}"
-            raise UnknownName(text)
+            raise self._no_such_check(criteria, wanted_service, wanted_server, kind)
         return checkers
+
+    def _no_such_check(
+        self, criteria: str, service: str | None, server: str, kind: str | None
+    ) -> UnknownName:
+        names = ", ".join(sorted({str(real.rs.endpoint) for real in self._servers(None, None)}))
+        text = f"no check of {criteria}; real servers: {names or 'none'}"
+        try:
+            self.environment.names.require(service, server, kind)
+        except UnknownName as error:
+            text += f"\n{error}"
+        return UnknownName(text)
 
     def _servers(self, service: str | None, server: str | None) -> list[ServerState]:
         """Return the real servers that two canonical names select. None selects all."""
@@ -560,13 +574,13 @@ async def run_daemon(
     async with AsyncExitStack() as stack:
         environment = InProcessEnvironment(
             directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-"))),
-            dataplane or MemoryDataplane(),
-            network or MemoryNetwork(),
-            clock,
-            Verdicts() if test_backends is None else None,
-            test_backends,
-            Programs.chosen(run_scripts, mock_scripts),
-            Sandbox(reach),
+            dataplane=dataplane or MemoryDataplane(),
+            network=network or MemoryNetwork(),
+            clock=clock,
+            verdicts=Verdicts() if test_backends is None else None,
+            backends=test_backends,
+            programs=Programs.chosen(run_scripts, mock_scripts),
+            sandbox=Sandbox(reach),
         )
         daemon = create_daemon(config, environment, options, template, values, strict=strict)
         if test_backends is not None:

@@ -10,7 +10,7 @@ import ssl
 import tempfile
 from collections.abc import Iterable, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.tcp import TcpCheck
@@ -96,6 +96,13 @@ class DescribedServer:
         return Target(endpoint, KINDS[self.protocol] in DATAGRAM_KINDS)
 
 
+class _Absence(NamedTuple):
+    """The kind of a target that is not described."""
+
+    is_datagram: bool
+    host_exists: bool
+
+
 class DescribedBackends(Backends):
     """The backends for a list of `DescribedServer`.
 
@@ -111,8 +118,7 @@ class DescribedBackends(Backends):
             if self._described.setdefault(server.target, server) is not server:
                 raise ValueError(f"{server.endpoint} is described twice")
         self._addresses = {target.endpoint.address for target in self._described}
-        # The backends for targets that are not described, by (is over UDP, the address is described).
-        self._absent: dict[tuple[bool, bool], Backend] = {}
+        self._absent: dict[_Absence, Backend] = {}
         self._contexts: dict[str, ssl.SSLContext] = {}  # by the name in the certificate
         self._certificates: tempfile.TemporaryDirectory[str] | None = None
         self._sandbox = Sandbox()
@@ -132,9 +138,11 @@ class DescribedBackends(Backends):
                 self._backends[target] = await self._start(description)
             # An unknown address is silent. A known address refuses, as a server does that was never started.
             absent = {
-                (False, False): self.blackhole, (False, True): Server(),
-                (True, False): silent, (True, True): DatagramServer(kind="udp"),
-            }  # fmt: skip
+                _Absence(is_datagram=False, host_exists=False): self.blackhole,
+                _Absence(is_datagram=False, host_exists=True): Server(),
+                _Absence(is_datagram=True, host_exists=False): silent,
+                _Absence(is_datagram=True, host_exists=True): DatagramServer(kind="udp"),
+            }
             self._absent = {key: Backend(server, is_ours=False) for key, server in absent.items()}
 
     async def _start(self, description: DescribedServer) -> Backend:
@@ -176,7 +184,7 @@ class DescribedBackends(Backends):
         backend = super().of_check(check)
         if backend is not None or self._sandbox.is_named(str(address), port):
             return backend
-        return self._absent[target_of(check).is_datagram, address in self._addresses]
+        return self._absent[_Absence(target_of(check).is_datagram, host_exists=address in self._addresses)]
 
     def _without_own_backend(self, endpoint: Endpoint) -> Backend | None:
         """Return the backend for a real server that is not described under its endpoint.

@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
+from typing import NamedTuple
 
 from keepalive_py.checkers.called.common import CalledCheck, Function, Option
 from keepalive_py.checkers.called.python import PythonCheck
@@ -58,6 +59,12 @@ async def run_function(
         return await call(function, run)
 
 
+class _LoadedFunctions(NamedTuple):
+    config: Config
+    importer: Importer
+    errors: list[str]  # why functions cannot run
+
+
 class SimulatedPythonChecks(Component):
     """The component that runs PYTHON_CHECK functions in the test's event loop.
 
@@ -74,7 +81,7 @@ class SimulatedPythonChecks(Component):
         self._runs = runs
         self._errors: list[str] = []  # why functions of the running configuration cannot run
         # The cache of `_load_functions`, so that a reload executes the files once and not twice.
-        self._last_load: tuple[Config, Importer, list[str]] | None = None
+        self._last_load: _LoadedFunctions | None = None
         self._importer = Importer()
         self._tasks: set[asyncio.Task[None]] = set()
         # From now on the engine hands each call of a function to this component.
@@ -82,20 +89,19 @@ class SimulatedPythonChecks(Component):
 
     async def review_reload(self, config: Config) -> list[ReloadReason]:
         """Return why functions cannot run, without the errors that the running configuration has too."""
-        _, errors = self._load_functions(config)
+        errors = self._load_functions(config).errors
         new_errors = [error for error in errors if error not in self._errors]
         return reasons_of(ReasonKind.HOST_LOSS, *new_errors)
 
     async def prepare(self, config: Config) -> None:
-        self._importer, self._errors = self._load_functions(config.filled_from or config)
+        loaded = self._load_functions(config.filled_from or config)
+        self._importer = loaded.importer
+        self._errors = loaded.errors
         self._last_load = None
 
-    def _load_functions(self, config: Config) -> tuple[Importer, list[str]]:
-        """Return an importer with the functions, and the errors. `prepare` reuses the review's result."""
-        if self._last_load is not None:
-            last_config, importer, errors = self._last_load
-            if last_config is config:
-                return importer, errors
+    def _load_functions(self, config: Config) -> _LoadedFunctions:
+        if self._last_load is not None and self._last_load.config is config:
+            return self._last_load
         importer = Importer()
         distinct_checks = {}
         for check in config.all_checks():
@@ -104,8 +110,8 @@ class SimulatedPythonChecks(Component):
         with inside(None):
             results = [self._find_error(check, importer) for check in distinct_checks.values()]
         errors = [error for error in results if error]
-        self._last_load = config, importer, errors
-        return importer, errors
+        self._last_load = _LoadedFunctions(config, importer, errors)
+        return self._last_load
 
     def _find_error(self, check: CalledCheck, importer: Importer) -> str:
         file = check.function().file

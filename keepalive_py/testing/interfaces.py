@@ -63,13 +63,18 @@ def provide_unicast_addresses(networks: Mapping[str, MemoryNetwork], configs: Ma
             link = instance.interface or DEFAULT_LINK
             if instance.source is not None or any(map(network.links_with, candidates)):
                 continue
-            for address in candidates:
-                if any(other.links_with(address) for other in networks.values()):
-                    continue
+            address = _first_unused(candidates, networks)
+            if address is not None:
                 if link not in network.links():
                     network.set_link(link, kind="")
                 network.add_address(address, link)
-                break
+
+
+def _first_unused(candidates: list[Address], networks: Mapping[str, MemoryNetwork]) -> Address | None:
+    for address in candidates:
+        if not any(network.links_with(address) for network in networks.values()):
+            return address
+    return None
 
 
 def _peers_of_partners(instance: VrrpInstance, own: Config, configs: Mapping[str, Config]) -> list[Address]:

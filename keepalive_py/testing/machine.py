@@ -14,7 +14,7 @@ import itertools
 import json
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressEntry, LinkEntry
 from keepalive_py.kernel.interface_table import AddressKey, address_key_of
@@ -41,12 +41,18 @@ def covers(place: AddressKey, packed: bytes) -> bool:
     return difference < 1 << host_bits
 
 
+class RouteParts(NamedTuple):
+    destination: str
+    ifindex: int  # 0 for a rule
+    gateway: bytes  # packed; empty if there is none
+
+
 @functools.lru_cache(maxsize=4096)
-def parts_of(route: Route) -> tuple[str, int, bytes]:
-    """Return destination, index of the link (0 for a rule) and packed gateway."""
+def parts_of(route: Route) -> RouteParts:
     arguments = json.loads(route.arguments)
     gateway = arguments.get("gateway")
-    return arguments.get("dst", ""), arguments.get("oif", 0), ip_address(gateway).packed if gateway else b""
+    packed_gateway = ip_address(gateway).packed if gateway else b""
+    return RouteParts(arguments.get("dst", ""), arguments.get("oif", 0), packed_gateway)
 
 
 class Machine:
@@ -196,7 +202,7 @@ class Machine:
 
     def _drop_routes(self, index: int) -> None:
         """Delete the routes of a link, without a notification."""
-        self.routes = {route for route in self.routes if parts_of(route)[1] != index}
+        self.routes = {route for route in self.routes if parts_of(route).ifindex != index}
 
     def _send(self, kind: str, entry: LinkEntry | AddressEntry | None) -> None:
         for observer in (self.notify, *self.observers):

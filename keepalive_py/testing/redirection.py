@@ -4,6 +4,8 @@ A checker is a generator that yields operations (connect, send, receive, ...) to
 wraps each checker, and replaces the address in those operations with that of the backend. The checker itself
 still sees the address of the configuration, and sends it in its Host header.
 
+    checker --operation--> `_perform` --redirected operation--> engine --socket--> backend
+
 If the kit does not speak a check's protocol, the checker does not run. The result is then derived from the
 backend's behaviour (`_follow`).
 
@@ -86,26 +88,13 @@ class Redirection:
         return misc.sharing_key(check)
 
     def _probe(self, checker: Checker, check: CheckConfig, cache: dict[bool, Arguments]) -> Probe:
-        """Run one check, and pass each of its operations through `_perform`.
-
-        `cache` keeps the checker's arguments between runs, by the value of `Backend.has_content`:
-
-        - False: the pages are those that the kit derived, so the check runs without its digest and regex.
-        - True: the test has set the pages, which it can do between two runs, so digest and regex apply.
-        """
+        """Run one check, and pass each of its operations through `_perform`."""
         assert checker.probe is not None
         backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
         if backend is not None and isinstance(check, NetworkCheckConfig) and _lacks_dialogue(check, backend):
             self._sandbox.allow_check(backend.server.address, backend.server.port)
             return (yield from _follow(backend, self._backends.blackhole, check))
-        has_content = backend is None or backend.has_content
-        if has_content not in cache:
-            adapted = check if backend is None else _adapt(check, backend)
-            if checker.memory is None:
-                cache[has_content] = (adapted,)
-            else:
-                cache[has_content] = (adapted, checker.memory(adapted))
-        arguments = cache[has_content]
+        arguments = _cached_arguments(checker, check, backend, cache)
         running_check = arguments[0]
         # Drive the checker's generator by hand, as `yield from` would, but with `_perform` in between.
         probe = checker.probe(*arguments)
@@ -197,6 +186,21 @@ class Redirection:
         if check.bindto is not None:
             for port in (0, check.bind_port):
                 self._sandbox.allow_check(str(check.bindto), port)
+
+
+def _cached_arguments(
+    checker: Checker, check: CheckConfig, backend: Backend | None, cache: dict[bool, Arguments]
+) -> Arguments:
+    """Return the arguments of the checker's `probe`, which must stay the same between runs.
+
+    Digest and regex apply only to pages that the test has set, and it can set them between two runs. So
+    `cache` has one entry for each value of `Backend.has_content`.
+    """
+    has_content = backend is None or backend.has_content
+    if has_content not in cache:
+        adapted = check if backend is None else _adapt(check, backend)
+        cache[has_content] = (adapted,) if checker.memory is None else (adapted, checker.memory(adapted))
+    return cache[has_content]
 
 
 def _adapt(check: Any, backend: Backend) -> Any:

@@ -41,9 +41,9 @@ LOCALHOST: Final = ("127.0.0.1", "::1")
 IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 PLAIN_PROTOCOLS: Final = (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)
 TEMPORARY_EVENTS: Final = ("tempfile.mkdtemp", "tempfile.mkstemp")
-# In audit events, -1 means "not given": the family of a socket that is made from a descriptor, or no
-# `dir_fd`.
-FROM_DESCRIPTOR: Final = -1
+# Special values in the arguments of audit events.
+FROM_DESCRIPTOR: Final = -1  # the family of a socket that is made from a descriptor
+NO_DIR_FD: Final = -1
 
 _current: Final[ContextVar[Sandbox | None]] = ContextVar("sandbox", default=None)
 _created: Final[set[Path]] = set()  # the paths that tests have created with `tempfile`
@@ -94,7 +94,7 @@ class Sandbox:
             raise ValueError(
                 f"reach: {name!r} is no address, network, host or absolute path: {error}"
             ) from None
-        hosts = (parts.hostname, *(answer[4][0] for answer in answers))
+        hosts = (parts.hostname, *(socket_address[0] for *_, socket_address in answers))
         self._endpoints.update((str(host), parts.port) for host in hosts)
 
     def owns_path(self, path: str | os.PathLike[str]) -> bool:
@@ -104,8 +104,9 @@ class Sandbox:
 
     def is_named(self, host: str, port: int | None) -> bool:
         """Tell whether `reach` names a host and port. `port` None means any port."""
-        if any(host == name and (port is None or number in (port, None)) for name, number in self._endpoints):
-            return True
+        for named_host, named_port in self._endpoints:
+            if host == named_host and (port is None or named_port in (port, None)):
+                return True
         addresses = _addresses_of(host)
         return any(address in network for address in addresses for network in self._networks)
 
@@ -193,11 +194,11 @@ def _bound_address(descriptor: str) -> Any:
 # The hook. Each rule gets the arguments of its event, and returns what is forbidden about it, or "".
 
 
-def _check_path(sandbox: Sandbox, path: Any, directory: int = FROM_DESCRIPTOR) -> str:
+def _check_path(sandbox: Sandbox, path: Any, directory: int = NO_DIR_FD) -> str:
     if isinstance(path, int):  # a descriptor, which was checked when it was opened
         return ""
     name = os.fsdecode(path)
-    if directory != FROM_DESCRIPTOR:
+    if directory != NO_DIR_FD:
         name = os.path.join(os.readlink(f"/proc/self/fd/{directory}"), name)
     is_bytecode = "__pycache__" in Path(name).parts or (
         sys.pycache_prefix and name.startswith(sys.pycache_prefix)
@@ -219,7 +220,7 @@ def _check_open(sandbox: Sandbox, path: Any, mode: str | None, flags: int) -> st
 
 def _check_mkdir(sandbox: Sandbox, path: Any, mode: int, directory: int) -> str:
     # Creating a directory that exists changes nothing.
-    if directory == FROM_DESCRIPTOR and os.path.isdir(path):
+    if directory == NO_DIR_FD and os.path.isdir(path):
         return ""
     return _check_path(sandbox, path, directory)
 
@@ -273,31 +274,44 @@ def _check_program(sandbox: Sandbox, program: Any, arguments: Any, *_: object) -
     return "" if program == sys.executable and rendering.CHILD in arguments else f"run {program!s}"
 
 
+def _check_path_at(sandbox: Sandbox, path: Any, *arguments: Any) -> str:
+    """The rule for calls whose last argument is `dir_fd`."""
+    return _check_path(sandbox, path, arguments[-1])
+
+
+def _check_first_argument(sandbox: Sandbox, path: Any, *_: object) -> str:
+    return _check_path(sandbox, path)
+
+
+def _check_symlink(sandbox: Sandbox, target: Any, path: Any, directory: int) -> str:
+    return _check_path(sandbox, path, directory)
+
+
+def _check_signal(sandbox: Sandbox, pid: int, number: int) -> str:
+    return "" if _is_child(pid) else f"signal {pid}"
+
+
 RULES: Final[dict[str, Callable[..., str]]] = {
+    # Files.
     "open": _check_open,
     atomic_write.AUDIT_EVENT: _check_path,
     "os.mkdir": _check_mkdir,
     **dict.fromkeys(("os.rename", "os.link"), _check_rename),
-    **dict.fromkeys(
-        ("os.remove", "os.rmdir", "os.chmod", "os.chown", "os.utime"),
-        lambda sandbox, path, *rest: _check_path(sandbox, path, rest[-1]),
-    ),
-    **dict.fromkeys(
-        ("os.truncate", "os.setxattr", "os.removexattr"), lambda sandbox, path, *_: _check_path(sandbox, path)
-    ),
-    "os.symlink": lambda sandbox, target, path, directory: _check_path(sandbox, path, directory),
+    **dict.fromkeys(("os.remove", "os.rmdir", "os.chmod", "os.chown", "os.utime"), _check_path_at),
+    **dict.fromkeys(("os.truncate", "os.setxattr", "os.removexattr"), _check_first_argument),
+    "os.symlink": _check_symlink,
+    # The network.
     "socket.__new__": _check_socket,
     "socket.bind": _check_bind,
     **dict.fromkeys(("socket.connect", "socket.sendto", "socket.sendmsg"), _check_peer),
     **dict.fromkeys(("socket.getaddrinfo", "socket.gethostbyname"), _check_lookup),
     **dict.fromkeys(("socket.gethostbyaddr", "socket.getnameinfo"), lambda _, host: f"look up {host}"),
+    "socket.sethostname": lambda *_: "set the host name",
+    # Processes.
     "subprocess.Popen": _check_program,
     **dict.fromkeys(("os.exec", "os.posix_spawn", "os.system"), lambda _, program, *rest: f"run {program!s}"),
     **dict.fromkeys(("os.fork", "os.forkpty"), lambda _: "fork"),
-    **dict.fromkeys(
-        ("os.kill", "os.killpg"), lambda _, pid, number: "" if _is_child(pid) else f"signal {pid}"
-    ),
-    "socket.sethostname": lambda *_: "set the host name",
+    **dict.fromkeys(("os.kill", "os.killpg"), _check_signal),
 }
 
 

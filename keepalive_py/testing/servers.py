@@ -166,13 +166,19 @@ class Server:
         """
         if target != (self.address, self.port):
             return False
+        peer = tuple(client[:2])
         # Remember the client. It stays without a reply even after the behaviour has changed, until the kernel
         # retransmits its SYN, which takes real time.
         if self.behaviour == "blackhole":
-            self._dropped_clients.add(tuple(client[:2]))
-        return tuple(client[:2]) in self._dropped_clients or tuple(client[:2]) in self._waiting_clients
+            self._dropped_clients.add(peer)
+        return peer in self._dropped_clients or peer in self._waiting_clients
 
     # Sockets.
+    #
+    #   behaviour   `_listener`        `_sockets`
+    #   refuse      None               none
+    #   blackhole   None               the listening socket, and two clients that fill its backlog
+    #   any other   asyncio's server   the listening socket
 
     def _bind(self, kind: int = socket.SOCK_STREAM) -> socket.socket:
         family = socket.AF_INET6 if ":" in self.address else socket.AF_INET
@@ -272,7 +278,8 @@ class Server:
         # The behaviour may have changed since this connection was accepted.
         has_stopped = self.behaviour in ("refuse", "blackhole")
         is_reset = self.behaviour == "reset" or (self.behaviour == "flap" and self.hits % 2 == 0)
-        if has_stopped or is_reset or (self.behaviour == "fail" and self.kind in ("tcp", "lines")):
+        fails_by_reset = self.behaviour == "fail" and self.kind in ("tcp", "lines")
+        if has_stopped or is_reset or fails_by_reset:
             sock = writer.get_extra_info("socket")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
             writer.transport.abort()
