@@ -19,6 +19,7 @@ __all__ = ["MISSING", "Field", "asdict", "dataclass", "field", "fields", "is_dat
 if TYPE_CHECKING:
     from dataclasses import MISSING, Field, asdict, dataclass, field, fields, is_dataclass, replace
 else:
+    # Fields
 
     class _Missing:
         """The default of a field that has none."""
@@ -100,6 +101,8 @@ else:
                 setattr(cls, name, getattr(equivalent, name))
             return getattr(cls, self.name)
 
+    # The decorator
+
     def dataclass(cls=None, /, *, frozen=False, slots=False, kw_only=False, order=False, repr=True):
         """Make a dataclass. The options are those of the standard library."""
         if cls is None:
@@ -108,11 +111,22 @@ else:
 
     def _make(cls, frozen, slots, kw_only, order, repr):
         """Turn `cls` into a dataclass. With `slots`, return a new class, as the standard decorator does."""
-        # Collect the fields: first the inherited ones, then those that the class itself annotates.
-        members = {}
-        for base in cls.__mro__[-1:0:-1]:  # the bases, starting with `object`
-            members.update(_own_fields(base))
         namespace = dict(vars(cls))
+        members = _collect_fields(cls, namespace, kw_only)
+        attributes = _methods(namespace, members, frozen, order, repr)
+        # A frozen standard dataclass among the bases forbids assignments. Our `__init__` assigns the fields
+        # directly, so restore the ordinary `__setattr__`.
+        if cls.__setattr__ is not object.__setattr__:
+            attributes["__setattr__"] = object.__setattr__
+        if slots:
+            return _recreate_with_slots(cls, namespace, members, attributes)
+        return _update_in_place(cls, members, attributes)
+
+    def _collect_fields(cls, namespace, kw_only):
+        """Return the inherited and the new fields by name. The new ones are removed from `namespace`."""
+        members = {}
+        for base in reversed(cls.__mro__[1:]):
+            members.update(_own_fields(base))
         for name, kind in cls.__annotations__.items():
             if str(kind).removeprefix("typing.").startswith("ClassVar"):
                 continue
@@ -131,22 +145,21 @@ else:
             member.type = kind
             member.kw_only = kw_only
             members[name] = member
-        attributes = _methods(namespace, members, frozen, order, repr)
-        # A frozen standard dataclass among the bases forbids assignments. Our `__init__` assigns the fields
-        # directly, so restore the ordinary `__setattr__`.
-        if cls.__setattr__ is not object.__setattr__:
-            attributes["__setattr__"] = object.__setattr__
-        # Without slots, change the class in place. Each `field(...)` gives way to its plain default.
-        if not slots:
-            for name in members.keys() & vars(cls).keys():
-                if members[name].default is MISSING:
-                    delattr(cls, name)
-                else:
-                    setattr(cls, name, members[name].default)
-            for name, value in attributes.items():
-                setattr(cls, name, value)
-            return cls
-        # `__slots__` takes effect only when a class is created, so build a new class from the namespace.
+        return members
+
+    def _update_in_place(cls, members, attributes):
+        """Replace each `field(...)` by its plain default, and add the generated attributes."""
+        for name in members.keys() & vars(cls).keys():
+            if members[name].default is MISSING:
+                delattr(cls, name)
+            else:
+                setattr(cls, name, members[name].default)
+        for name, value in attributes.items():
+            setattr(cls, name, value)
+        return cls
+
+    def _recreate_with_slots(cls, namespace, members, attributes):
+        """Build a new class, because `__slots__` takes effect only when a class is created."""
         namespace.pop("__dict__", None)
         namespace.pop("__weakref__", None)
         slots_of_bases = {name for base in cls.__mro__[1:] for name in vars(base).get("__slots__", ())}
@@ -185,6 +198,8 @@ else:
         if order:
             attributes.update(__lt__=_lt, __le__=_le, __gt__=_gt, __ge__=_ge)
         return attributes
+
+    # The generated methods
 
     def _compiled_later(name, source):
         """Return a stub that compiles the method `name` at its first call, and replaces itself with it.
@@ -235,7 +250,15 @@ else:
         return True
 
     def _init_source(cls, names):
-        """Return the source of `__init__`, and put the defaults that it refers to into `names`."""
+        """Return the source of `__init__`, and put the defaults that it refers to into `names`.
+
+        For a required field `a`, a field `b` with a default and a field `c` with a factory, that is:
+
+            def __init__(self, a, b=default_b, c=MISSING):
+             self.a = a
+             self.b = b
+             self.c = create_c() if c is MISSING else c
+        """
         positional = []
         keywords = []
         body = []
@@ -301,6 +324,8 @@ else:
 
     def _ge(self, other):
         return _order_key(self) >= _order_key(other) if type(other) is type(self) else NotImplemented
+
+    # Functions on dataclasses
 
     def is_dataclass(value):
         """Tell whether `value` is a dataclass or an instance of one."""

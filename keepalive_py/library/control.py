@@ -128,13 +128,7 @@ class Control:
         while True:
             rows = await self._server_rows(service, server)
             for row in rows:
-                if row.get("checks_left_out"):  # earlier releases do not have this field
-                    raise KeepaliveError(
-                        f"{row['server']} of {row['service']} has a check that is left out, because its "
-                        "script is missing or unsafe: `keepalive-ctl status` names it"
-                    )
-                if not row["checks"]:
-                    raise KeepaliveError(f"{row['server']} of {row['service']} has no check that could pass")
+                _require_runnable_checks(row)
             reasons = list(health.reasons_to_wait(rows, started_at))
             if not reasons:
                 return
@@ -279,7 +273,7 @@ class Control:
         force: bool = False,
     ) -> None:
         """Override the weight of a real server until `enable`."""
-        target = _target(server, service, None, False, local)
+        target = _target(server, service, vip=None, node=False, local=local)
         await self._override("weight", target, weight=weight, seconds=seconds, reason=reason, force=force)
 
     async def disable(
@@ -293,14 +287,16 @@ class Control:
         force: bool = False,
     ) -> None:
         """Take a real server out of the table, which ends its connections. `enable` puts it back."""
-        target = _target(server, service, None, False, local)
+        target = _target(server, service, vip=None, node=False, local=local)
         await self._override("disable", target, seconds=seconds, reason=reason, force=force)
 
     async def enable(
         self, server: str, *, service: str | None = None, local: bool = False, reason: str | None = None
     ) -> None:
         """End an override as `keepalive-ctl enable` does. With `reason`, end only the override with it."""
-        await self._end(_target(server, service, None, False, local), reason=reason, prefer="disable")
+        await self._end(
+            _target(server, service, vip=None, node=False, local=local), reason=reason, prefer="disable"
+        )
 
     async def _override(self, action: str, target: Row, *, force: bool, **more: object) -> Row:
         reply = await self._connection.post(
@@ -341,6 +337,16 @@ class Control:
             if now() >= deadline:
                 raise TimeoutError(f"after {seconds:g} s: {text}")
             await asyncio.sleep(overrides.POLL_INTERVAL)
+
+
+def _require_runnable_checks(row: Row) -> None:
+    if row.get("checks_left_out"):  # earlier releases do not have this field
+        raise KeepaliveError(
+            f"{row['server']} of {row['service']} has a check that is left out, because its "
+            "script is missing or unsafe: `keepalive-ctl status` names it"
+        )
+    if not row["checks"]:
+        raise KeepaliveError(f"{row['server']} of {row['service']} has no check that could pass")
 
 
 def _target(server: str | None, service: str | None, vip: str | None, node: bool, local: bool) -> Row:

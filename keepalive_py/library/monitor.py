@@ -43,9 +43,8 @@ class Monitor:
         self._clock = time.monotonic
         # A timer for the changes that time alone causes, such as slow start and the end of damping.
         self._guards = GuardClock(self._clock, lambda _, events: self._publish(events))
-        self._without_probe: list[
-            CheckerState
-        ] = []  # checks that the engine does not run, such as FILE_CHECK
+        # The checks that the engine does not run, such as FILE_CHECK.
+        self._without_probe: list[CheckerState] = []
 
     async def run(self) -> None:
         """Run until it is cancelled."""

@@ -5,9 +5,15 @@ they see the values, `node` (the name that `@ID` lines are compared with), `regi
 name of their pool in the cluster) and the filters of Jinja2 and of `quoting`, and can include templates
 from the directory of the first one, and no others.
 
-Diagnostics of the rendered text point to the line of the template. To find that line, the template
-is rendered a second time with a mark before every piece of output. Where the marks would change the result (a
-template that compares its own output), diagnostics point to the rendered text.
+A template is rendered up to three times:
+
+    environment              purpose
+    _Environment             the text
+    _MarkedEnvironment       the template's line for each line of the text, by a mark before each output
+    _EmptyValuesEnvironment  where an empty value has become the word None; only if the text has that word
+
+Diagnostics point to the line of the template. Where the marks would change the result (a template that
+compares its own output), they point to the rendered text.
 """
 
 from __future__ import annotations
@@ -51,14 +57,12 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
     renderer = _Renderer(template)
     result = Rendered(name_of(template, values), files=(template,))
     pools = Pools(registered or {})
+
+    def warn(mistake: TemplateError) -> None:
+        result.warnings.append(mistake.warning())
+
     try:
-        variables = {
-            "registered": pools,
-            **values_of(
-                values, schema_of(template), lambda mistake: result.warnings.append(mistake.warning())
-            ),
-            "node": node,
-        }
+        variables = {"registered": pools, **values_of(values, schema_of(template), warn), "node": node}
         result.text = renderer.run(variables)
         result.places = renderer.places(variables, result.text)
         _check_characters(result)
@@ -302,13 +306,12 @@ class _MarkedEnvironment(_Environment):
 
     def _with_marks(self, node: nodes.Expr) -> Iterator[nodes.Expr]:
         """Yield the node with a mark before it. Literal text gets a mark at the start of each line."""
-        # The index of the template that is being parsed.
-        mark = len(self.names) - 1
+        template_index = len(self.names) - 1
         line = node.lineno
         if not isinstance(node, nodes.TemplateData):
-            yield nodes.TemplateData(f"{BEGIN}{mark},{line}{END}", lineno=line)
+            yield nodes.TemplateData(f"{BEGIN}{template_index},{line}{END}", lineno=line)
             yield node
             return
         lines = node.data.split("\n")
-        marks = (f"{BEGIN}{mark},{line + at}{END}{text}" for at, text in enumerate(lines))
+        marks = (f"{BEGIN}{template_index},{line + offset}{END}{text}" for offset, text in enumerate(lines))
         yield nodes.TemplateData("\n".join(marks), lineno=line)

@@ -68,19 +68,27 @@ def values_of(
     except TemplateError as error:
         if path.endswith(".toml"):
             raise TemplateError("values must be YAML or JSON, not TOML", path) from None
-        # A character that looks like another one may be the cause, so name the first.
-        for number, line in enumerate(text.split("\n"), 1):
-            for _, name in misleading_characters(line.partition("#")[0]):
-                summary = f"{error.summary}; line {number} has the character {name}"
-                raise TemplateError(summary, path, error.line, error.column) from None
+        if hint := _find_misleading_character(text):  # it may be the cause
+            raise TemplateError(f"{error.summary}; {hint}", path, error.line, error.column) from None
         raise
-    finally:
+    finally:  # an error must not hide the warnings
         nodes = _nodes(text) if warnings else None
-        # Report the first MAX_WARNINGS in full. Among the rest, warnings that differ only in the index of a
-        # list count as one kind. This is in `finally` so that an error does not hide the warnings.
-        further = {without_indexes(str(warning)): warning for warning in warnings[MAX_WARNINGS:]}
-        for warning in warnings[:MAX_WARNINGS] + list(further.values())[:MAX_OMITTED]:
+        for warning in _limit_warnings(warnings):
             warn(TemplateError(str(warning), path, *_position(nodes, warning.path)))
+
+
+def _find_misleading_character(text: str) -> str:
+    """Describe the first character outside comments that looks like another one, or return ""."""
+    for number, line in enumerate(text.split("\n"), 1):
+        for _, name in misleading_characters(line.partition("#")[0]):
+            return f"line {number} has the character {name}"
+    return ""
+
+
+def _limit_warnings(warnings: list[WrongValue]) -> list[WrongValue]:
+    """Keep the first MAX_WARNINGS. Further warnings count as one if they differ only in a list's index."""
+    further = {without_indexes(str(warning)): warning for warning in warnings[MAX_WARNINGS:]}
+    return warnings[:MAX_WARNINGS] + list(further.values())[:MAX_OMITTED]
 
 
 def _parse(text: str, path: str, loader: type[Any]) -> dict[str, Any]:

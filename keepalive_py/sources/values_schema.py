@@ -7,6 +7,11 @@ A schema is YAML in the shape of the values:
 - A scalar has alternatives between `|`, each a name of TYPES or a literal word.
 - `AT_LEAST_ONE?: a | b` requires one of these optional keys.
 
+    schema                    values
+    servers:                  servers:
+      - address: address        - address: 10.0.0.2
+        weight?: integer
+
 Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
 
 The first releases had no schema, and their values must keep working. So two mistakes are only warnings:
@@ -19,7 +24,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from ipaddress import ip_address, ip_network
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.language.characters import misleading_characters
 from keepalive_py.config.language.spelling import nearest
@@ -71,30 +76,39 @@ def _parsed_by(parse: Callable[[str], object]) -> Callable[[str], str | None]:
 PLAIN_WORD: Final = r"\w[\w.,:/-]*"  # has no meaning for a shell or the preprocessor
 FRACTION: Final = r"(\.[0-9]+)?"
 INTERFACE: Final = r"\w[\w.-]{0,14}"
-# By the name of each type: its description for messages, and its parser. A parser returns the value, or None
-# if the text is not of that type.
-TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
-    "text": ("a line of text", str),
+
+
+class ScalarType(NamedTuple):
+    description: str  # for messages
+    parse: Callable[[str], Any]  # returns None for a text of another type
+
+
+TYPES: Final = {
+    "text": ScalarType("a line of text", str),
     # `conf_word` only validates here: it raises ValueError for a text that cannot be quoted.
-    "word": ("a word", lambda text: conf_word(text) and text),
-    "name": ("a name of letters and digits", _matching(r"\w[\w-]*")),
-    "interface": ("the name of an interface", _matching(INTERFACE)),
-    "boolean": ("true or false", lambda text: BOOLEANS.get(text.lower())),
-    "integer": ("a whole number", _number(2**31 - 1)),
-    "port": ("a port from 0 to 65535", _number(65535)),
-    "seconds": (
+    "word": ScalarType("a word", lambda text: conf_word(text) and text),
+    "name": ScalarType("a name of letters and digits", _matching(r"\w[\w-]*")),
+    "interface": ScalarType("the name of an interface", _matching(INTERFACE)),
+    "boolean": ScalarType("true or false", lambda text: BOOLEANS.get(text.lower())),
+    "integer": ScalarType("a whole number", _number(2**31 - 1)),
+    "port": ScalarType("a port from 0 to 65535", _number(65535)),
+    "seconds": ScalarType(
         "a number of seconds",
         lambda text: _matching(f"[0-9]+{FRACTION}s")(text) or _number(2**31 - 1, FRACTION)(text),
     ),
-    "percent": ("a number from 0 to 100", lambda text: _number(100, FRACTION)(text.removesuffix("%"))),
-    "address": ("an IP address", _parsed_by(ip_address)),
-    "network": ("a network such as 10.0.0.0/8", _parsed_by(lambda text: ip_network(text, strict=False))),
-    "range": (
+    "percent": ScalarType(
+        "a number from 0 to 100", lambda text: _number(100, FRACTION)(text.removesuffix("%"))
+    ),
+    "address": ScalarType("an IP address", _parsed_by(ip_address)),
+    "network": ScalarType(
+        "a network such as 10.0.0.0/8", _parsed_by(lambda text: ip_network(text, strict=False))
+    ),
+    "range": ScalarType(
         "addresses such as 10.0.0.1-10.0.0.4",
         _matching(rf"[0-9a-fA-F]*[.:][0-9a-fA-F.:/-]+( {INTERFACE})?"),
     ),
-    "codes": ("status codes such as 200-299 301", _matching(r"\d{3}([ -]\d{3})*")),
-    "tunnel": ("TUN with options", _matching(r"TUN( \w+)+")),
+    "codes": ScalarType("status codes such as 200-299 301", _matching(r"\d{3}([ -]\d{3})*")),
+    "tunnel": ScalarType("TUN with options", _matching(r"TUN( \w+)+")),
 }
 
 
@@ -124,24 +138,38 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
     for raw_key, inner in value.items():
         key = str(raw_key)
         _refuse_misleading(key, (*path, key))
-        if inner is None and f"{key}?" in schema:
-            continue  # `null` says that it is left out
-        # For a `key??`, an empty or false value also counts as left out.
-        if f"{key}??" in schema and (not inner or BOOLEANS.get(str(inner).lower()) is False):
+        if _counts_as_omitted(key, inner, schema):
             continue
         if key in known or "ANY" in known:
             result[key] = checked(inner, known.get(key, known.get("ANY")), warnings, (*path, key))
         elif key.startswith(OWN_PREFIX):
             result[key] = inner
         else:
-            close = nearest(key.lower(), known)
-            if ":" in key:
-                hint = "a space must follow the colon"
-            elif close:
-                hint = f"did you mean `{close}`?"
-            else:
-                hint = f"{KNOWN_KEYS_MARKER} {', '.join(known)}"
+            hint = _hint_for_unknown_key(key, known)
             warnings.append(WrongValue((*path, key), f"is not known, and has no effect: {hint}"))
+    _require_keys(result, schema, known, path)
+    return result
+
+
+def _counts_as_omitted(key: str, value: Any, schema: dict[str, Any]) -> bool:
+    if value is None and f"{key}?" in schema:
+        return True
+    if f"{key}??" in schema:
+        return not value or BOOLEANS.get(str(value).lower()) is False
+    return False
+
+
+def _hint_for_unknown_key(key: str, known: dict[str, Any]) -> str:
+    if ":" in key:
+        return "a space must follow the colon"
+    if suggestion := nearest(key.lower(), known):
+        return f"did you mean `{suggestion}`?"
+    return f"{KNOWN_KEYS_MARKER} {', '.join(known)}"
+
+
+def _require_keys(
+    result: dict[str, Any], schema: dict[str, Any], known: dict[str, Any], path: KeyPath
+) -> None:
     for key in schema:
         # `known` has the names without `?`, so only a required key of the schema is found in it.
         if key in known and key != "ANY" and key not in result:
@@ -149,7 +177,6 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
     alternatives = str(schema.get(AT_LEAST_ONE, "")).replace("|", " ").split()
     if alternatives and result.keys().isdisjoint(alternatives):
         raise WrongValue((*path, alternatives[0]), "is missing")
-    return result
 
 
 def _scalar(value: Any, alternatives: list[str], warnings: list[WrongValue], path: KeyPath) -> Any:
@@ -183,16 +210,12 @@ def _scalar(value: Any, alternatives: list[str], warnings: list[WrongValue], pat
 def _parse_as(alternative: str, text: str) -> Any:
     """Return the value of a text for a type or a literal word, or None if it does not fit."""
     if alternative in TYPES:
-        _, parse = TYPES[alternative]
-        return parse(text)
+        return TYPES[alternative].parse(text)
     return text if text == alternative else None
 
 
 def _description_of(alternative: str) -> str:
-    if alternative in TYPES:
-        description, _ = TYPES[alternative]
-        return description
-    return alternative
+    return TYPES[alternative].description if alternative in TYPES else alternative
 
 
 def _refuse_misleading(text: str, path: KeyPath) -> None:

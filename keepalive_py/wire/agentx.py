@@ -1,6 +1,11 @@
 """The messages of AgentX (RFC 2741) that a subagent sends and receives. Pure.
 
-The decoders accept both byte orders. The encoders always use network byte order.
+The decoders accept both byte orders. The encoders always use network byte order. Sizes are in bytes:
+
+    header    version 1 | PDU type 1 | flags 1 | unused 1 | session 4 | transaction 4 | packet 4 | length 4
+    OID       count 1 | prefix 1 | include 1 | unused 1 | `count` numbers of 4 each
+    string    length 4 | bytes, padded to a multiple of 4
+    variable  type 2 | unused 2 | OID | value
 """
 
 from __future__ import annotations

@@ -107,11 +107,13 @@ def network_entries(agent: DpvsAgent) -> Iterator[NetworkEntry]:
     for address in agent.addresses:
         body = {"addr": str(address.interface)}
         family = family_of(address.interface.ip)
-        yield NetworkEntry(f"the address {address.interface}", address.device or device, family, False, body)
+        text = f"the address {address.interface}"
+        yield NetworkEntry(text, address.device or device, family, is_route=False, body=body)
     for route in agent.routes:
         body = {"dst": str(route.network), "gateway": str(route.gateway)}
         family = family_of(route.gateway)
-        yield NetworkEntry(f"the route to {route.network}", route.device or device, family, True, body)
+        text = f"the route to {route.network}"
+        yield NetworkEntry(text, route.device or device, family, is_route=True, body=body)
 
 
 def changes_limit(before: Service, after: Service) -> bool:

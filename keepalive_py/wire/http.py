@@ -122,8 +122,12 @@ class ResponseReader:
     `status` is None until the headers are complete, and stays None if there are none. `complete` says that
     the response has ended. `has_body` is False for the response to HEAD.
 
-    The parser is a state machine, and `_framing` is the method for the next piece: first `_headers`, then
-    `_counted`, `_until_closed`, or `_chunked` followed by `_trailers`.
+    The parser is a state machine, and `_framing` is the method for the next piece:
+
+        _headers -+- Content-Length, or no body -> _counted
+                  +- chunked --------------------> _chunked -- last chunk -> _trailers
+                  |                                  | invalid size line
+                  +- neither --------------------> _until_closed
     """
 
     __slots__ = (
@@ -181,9 +185,10 @@ class ResponseReader:
                 return b""
             parse = parse_headers if end <= MAX_CACHED_HEAD else parse_headers.__wrapped__
             status, self._left = parse(head[:end])
-            if status is None or not 100 <= status < 200 or status == SWITCHING_PROTOCOLS:
+            is_interim = status is not None and 100 <= status < 200 and status != SWITCHING_PROTOCOLS
+            if not is_interim:
                 break
-            head = head[end:]  # skip an interim response
+            head = head[end:]
             self.has_interim = True
             self._head_room -= end
         if not self._has_body:

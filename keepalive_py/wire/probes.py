@@ -3,6 +3,11 @@
 A *probe* is here such a packet, not a scheduled health check: a TCP segment or UDP datagram, possibly inside
 a tunnel, or a request of ARP or neighbour discovery.
 
+    IPIP        outer IP | inner packet
+    GRE         outer IP | GRE header | inner packet
+    GUE         outer IP | UDP | GUE header | inner packet
+    ICMP error  IP | ICMP header | the start of the probe, with its tunnel headers
+
 Standards: RFC 791, 792, 826 (ARP), 2003 and 2473 (IP in IP), 2784 (GRE), 4443, 4861, 8200, 9293;
 draft-ietf-intarea-gue.
 """
@@ -41,6 +46,7 @@ GUE_HEADER: Final = 4
 GRE_HEADER: Final = 4
 GRE_HEADER_WITH_CHECKSUM: Final = 8
 
+OUR_GUE_HEADERS: Final = (bytes([0, IPIP, 0, 0]), bytes([0, IPV6, 0, 0]))  # as `encapsulated` writes them
 GRE_HAS_CHECKSUM: Final = 0x80  # in the first byte
 MSS_OPTION: Final = 2  # of TCP
 NO_OPERATION: Final = 1  # a TCP option without a length
@@ -214,11 +220,7 @@ def _tcp_reply(sender: Address, receiver: Address, body: bytes) -> Reply | None:
 def _icmp_reply(sender: Address, error: tuple[int, int, int], quoted: bytes) -> Reply | None:
     """Decode an ICMP error from the probe that it quotes. `error` is its protocol, type and code."""
     source, target, protocol, body = split_packet(quoted)
-    # A GUE packet is recognized by the header that `encapsulated` writes.
-    is_gue = protocol == UDP and body[UDP_HEADER : UDP_HEADER + GUE_HEADER] in (
-        bytes([0, IPIP, 0, 0]),
-        bytes([0, IPV6, 0, 0]),
-    )
+    is_gue = protocol == UDP and body[UDP_HEADER : UDP_HEADER + GUE_HEADER] in OUR_GUE_HEADERS
     is_tunnel = is_gue or protocol in (IPIP, IPV6, GRE)
     if is_tunnel:
         start = 0  # of the inner packet

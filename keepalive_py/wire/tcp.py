@@ -103,6 +103,10 @@ class Client:
 
     `option` goes into the kinds of segment that `carriers` names. It precedes all other options, as it does
     in the segments of FULLNAT kernels. `first` is the initial sequence number.
+
+        OPENING -- SYN-ACK --> OPEN -- FIN --> FINISHED
+           | RST                | RST             | RST
+        REFUSED               RESET             RESET
     """
 
     def __init__(

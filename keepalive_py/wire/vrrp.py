@@ -3,6 +3,8 @@
 Version 2 is RFC 3768, with the authentication of RFC 2338; version 3 is RFC 9568. Functions take and return
 the packet after the IP header, unless their name says otherwise. `decode` raises WireError for every packet
 that cannot be used at all; what depends on the receiver's settings is for the caller to check.
+
+    IP header | AH header, if used | VRRP header, 8 bytes | addresses | password, 8 bytes (version 2, IPv4)
 """
 
 from __future__ import annotations

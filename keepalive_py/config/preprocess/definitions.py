@@ -46,8 +46,7 @@ class Definition:
 
 @dataclass(frozen=True, slots=True)
 class ReferenceProblem:
-    """A problem with a reference. `code` is that of the diagnostic, and `reference` is the text of the
-    reference."""
+    """A problem with a reference. `code` is that of the diagnostic."""
 
     code: str
     name: str

@@ -120,8 +120,7 @@ def _continuation_lines(lines: Iterator[str]) -> Iterator[str]:
 
 
 def _parse_code_line(text: str, original: str, depth: int) -> _Line:
-    """Analyze a line that is neither blank nor a comment. `indent_level` is the number of open blocks before
-    it."""
+    """Analyze a line that is neither blank nor a comment. `depth` is the number of open blocks before it."""
     plain = _plain_parts(text)
     is_plain_code = False
     if plain is not None:
