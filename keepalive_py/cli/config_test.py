@@ -41,36 +41,36 @@ def config_test(options: Options) -> int:
         return EXIT_COMMAND_LINE
 
 
-def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
-    """Print the diagnostics and remarks, and return the exit status.
+def report(loaded: LoadedConfig, options: Options, out: TextIO) -> int:
+    """Print the diagnostics and notes, and return the exit status.
 
     The status is keepalived's if that is not 0. Otherwise it is EXIT_NO_CONFIG in these cases:
     - A setting would serve no client with this dataplane.
     - With --strict: there is any error (keepalived returns 0 for some), a feature has no effect, or an
       include is missing as described below.
     """
-    diagnostics = [diagnostic for diagnostic in ready.diagnostics if diagnostic.code not in DIALECT_NOTES]
+    diagnostics = [diagnostic for diagnostic in loaded.diagnostics if diagnostic.code not in DIALECT_NOTES]
     print_diagnostics(diagnostics, out)
-    notes = [diagnostic for diagnostic in ready.diagnostics if diagnostic.code in DIALECT_NOTES]
+    notes = [diagnostic for diagnostic in loaded.diagnostics if diagnostic.code in DIALECT_NOTES]
     if notes:
         print(one_line(notes), file=out)
     for line in (
-        *ready.remarks,
-        *fullnat_remarks(ready.config, options.dataplane),
-        *script_remarks(ready.config),
-        *omega_remarks(ready.config, options),
-        *(f"note: {text}" for text in rule_notes(ready.config)),
+        *loaded.remarks,
+        *fullnat_notes(loaded.config, options.dataplane),
+        *script_warnings(loaded.config),
+        *omega_warnings(loaded.config, options),
+        *(f"note: {text}" for text in rule_notes(loaded.config)),
     ):
         print(line, file=out)
-    refused, unused = misfits(ready.config, options.dataplane)
+    refused, unused = unsupported_settings(loaded.config, options.dataplane)
     for text in refused:
         print(f"error: {text}", file=out)
     for text in unused:
         print(f"warning: {text}", file=out)
-    has_errors = any(diagnostic.severity is Severity.ERROR for diagnostic in ready.diagnostics)
+    has_errors = any(diagnostic.severity is Severity.ERROR for diagnostic in loaded.diagnostics)
     # The file is outside /etc/keepalived, and an include from that directory could not be read. The user is
     # probably testing a checkout of the configuration's repository.
-    lacks_includes = any(map(is_lost_include, ready.diagnostics)) and not is_installed(
+    lacks_includes = any(map(is_lost_include, loaded.diagnostics)) and not is_installed(
         main_directory(options)
     )
     if lacks_includes:
@@ -78,10 +78,10 @@ def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
             f"note: -t reads this host's {CONFIG_DIRECTORY}; `keepalive-ctl config check` reads a checkout",
             file=out,
         )
-    if out.isatty() and ready.config is not None:
-        print(summary(ready.config, ready.files), file=out)
+    if out.isatty() and loaded.config is not None:
+        print(summary(loaded.config, loaded.files), file=out)
     is_refused = refused or (options.strict and (has_errors or unused or lacks_includes))
-    return ready.exit_status_of_test or (EXIT_NO_CONFIG if is_refused else 0)
+    return loaded.exit_status_of_test or (EXIT_NO_CONFIG if is_refused else 0)
 
 
 def summary(config: Config, files: tuple[str, ...]) -> str:
@@ -99,14 +99,14 @@ def one_line(notes: list[Diagnostic]) -> str:
     for note in notes:
         # A closing "and N more" stands for the diagnostics in its `omitted`.
         expanded += note.omitted or (note,)
-    own = ", ".join(f"`{note.keyword}`" for note in expanded if note.code == "own-keyword")
+    extensions = ", ".join(f"`{note.keyword}`" for note in expanded if note.code == "own-keyword")
     parts = list(dict.fromkeys(note.summary for note in expanded if note.code != "own-keyword"))
-    if own:
-        parts.insert(0, f"keepalived does not know {own}")
+    if extensions:
+        parts.insert(0, f"keepalived does not know {extensions}")
     return "note: " + "; ".join(parts)
 
 
-def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]]:
+def unsupported_settings(config: Config | None, dataplane: str) -> tuple[list[str], list[str]]:
     """Return the settings that would serve no client with this dataplane, and those without effect."""
     if config is None or not config.virtual_servers:
         return [], []
@@ -119,7 +119,7 @@ def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]
     return find_misfits(config, dataplane)
 
 
-def script_remarks(config: Config | None) -> list[str]:
+def script_warnings(config: Config | None) -> list[str]:
     """Return a warning for each thing that the configured scripts need and do not get."""
     if config is None or not any(all_scripts(config)):
         return []
@@ -128,15 +128,15 @@ def script_remarks(config: Config | None) -> list[str]:
     return [f"warning: {problem}; {problem.remedy}" for problem in unmet_needs(config)]
 
 
-def omega_remarks(config: Config | None, options: Options) -> list[str]:
+def omega_warnings(config: Config | None, options: Options) -> list[str]:
     """Return a warning if `omega` has no effect because of --dont-release-ipvs."""
     if config is None:
         return []
     return [f"warning: {problem}; {problem.remedy}" for problem in ignored_omega(config, options)]
 
 
-def fullnat_remarks(config: Config | None, dataplane: str = AUTO) -> list[str]:
-    """Return a remark if FULLNAT servers will not learn the client's address. DPVS always sends it."""
+def fullnat_notes(config: Config | None, dataplane: str = AUTO) -> list[str]:
+    """Return a note if FULLNAT servers will not learn the client's address. DPVS always sends it."""
     if config is None or dataplane == DPVS or not config.local_address_groups:
         return []
     from keepalive_py.client_address.ebpf.inserter import missing_insertion  # imports the kernel side

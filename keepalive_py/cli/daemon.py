@@ -42,7 +42,7 @@ def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
     """Run the command line and turn every exception into a message and an exit status."""
     try:
         line = command_line.parse(words)
-        for note in line.remarks:
+        for note in line.warnings:
             print(note, file=sys.stderr)
         status = act(line, words, is_whole_program)
         if sys.stdout is not None:

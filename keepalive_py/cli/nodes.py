@@ -64,20 +64,22 @@ def select_nodes(options: Options, read: Callable[[Options], T], *, every: bool 
     If the conditions name only one node, the result also has OTHER_NODES, which stands for all the rest.
     """
     host = node_of(options)
-    own = read(options)
+    for_this_host = read(options)
     # This host counts as a node only if it reads its installed files or a template. A checkout (a copy of
     # /etc/keepalived elsewhere) is read for all nodes, whatever this host is called.
-    is_node = host in own.named_ids and (options.checkout is None or options.template is not None)
-    if options.config_id is not None or (is_node and not every) or not own.named_ids:
-        return {"": own}
+    is_node = host in for_this_host.named_ids and (options.checkout is None or options.template is not None)
+    if options.config_id is not None or (is_node and not every) or not for_this_host.named_ids:
+        return {"": for_this_host}
     results: dict[str, T] = {}
-    unread = set(own.named_ids)
+    unread = set(for_this_host.named_ids)
     while unread:  # a file that only one node includes can name further nodes
         name = min(unread)
-        results[name] = own if name == host else read(replace(options, config_id=name))
+        results[name] = for_this_host if name == host else read(replace(options, config_id=name))
         unread = (unread | results[name].named_ids) - results.keys()
     if len(results) == 1:  # a condition with a single name separates that node from all others
-        results[OTHER_NODES] = read(replace(options, config_id=OTHER_NODES)) if host in results else own
+        results[OTHER_NODES] = (
+            read(replace(options, config_id=OTHER_NODES)) if host in results else for_this_host
+        )
     return results
 
 
@@ -117,8 +119,8 @@ class Reading:
         They are warnings, unless the exit status is not 0 and no other diagnostic explains why. Then they are
         the cause, and are shown as errors.
         """
-        is_reason = self.exit_status != 0 and exit_status(self.diagnostics) == 0
-        severity = Severity.ERROR if is_reason else Severity.WARNING
+        explains_status = self.exit_status != 0 and exit_status(self.diagnostics) == 0
+        severity = Severity.ERROR if explains_status else Severity.WARNING
         return [Diagnostic(severity, "host", text, loses=False) for text in self.ready.remarks]
 
     @property

@@ -20,13 +20,13 @@ class Reading(NamedTuple):
     """The result of `read_running`.
 
     - `files_differ`: the files on the disk no longer have the text that runs.
-    - `doubt`: a warning if the daemon's text could not be fetched. `loaded` then comes from the files, and
+    - `warning`: a warning if the daemon's text could not be fetched. `loaded` then comes from the files, and
       may not be what runs.
     """
 
     loaded: Loaded
     files_differ: bool = False
-    doubt: str = ""
+    warning: str = ""
 
 
 def read_running(options: Options, control: str, digest: str) -> Reading:
@@ -42,7 +42,7 @@ def read_running(options: Options, control: str, digest: str) -> Reading:
         running, directory = _fetch_snapshot(control)
     except (KeepaliveError, OSError) as error:  # an earlier release cannot make a copy
         why = str(error).partition("\n")[0]
-        return Reading(loaded, doubt=f"the files may differ from what runs, which cannot be read: {why}")
+        return Reading(loaded, warning=f"the files may differ from what runs, which cannot be read: {why}")
     with contextlib.chdir(directory):
         loaded, _ = read_recorded(options, running, None)
     return Reading(loaded, _written(files) != _written(running))

@@ -109,19 +109,19 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     gc.collect()
     gc.freeze()
     with gc_frozen_after():
-        ready = load_at_start(options, is_upgrade=upgrade.IS_SUCCESSOR)
+        loaded = load_at_start(options, is_upgrade=upgrade.IS_SUCCESSOR)
     # A saved configuration runs in place of the files. `instead_of` is what was read from the files.
-    if ready.instead_of is not None:
-        log.log_diagnostics(ready.instead_of.errors)
-        log.event(f"Generation {ready.generation} runs instead of the files: {ready.why}", is_error=True)
-    log.log_diagnostics(ready.diagnostics)
-    if start_blocker(options, ready):
-        return reject(options, ready)
-    open_logs(options, ready.settings)
-    for note in ready.remarks:
+    if loaded.instead_of is not None:
+        log.log_diagnostics(loaded.instead_of.errors)
+        log.event(f"Generation {loaded.generation} runs instead of the files: {loaded.why}", is_error=True)
+    log.log_diagnostics(loaded.diagnostics)
+    if start_blocker(options, loaded):
+        return reject(options, loaded)
+    open_logs(options, loaded.settings)
+    for note in loaded.remarks:
         log.event(note)
     try:
-        status = enter_namespace(options, ready, starter)
+        status = enter_namespace(options, loaded, starter)
     except AlreadyRunning:
         log.info("daemon is already running")
         tell_terminal(options, starter, EXIT_OK, "daemon is already running")
@@ -164,50 +164,52 @@ def with_absolute_paths(options: Options) -> Options:
     return dataclasses.replace(options, **absolute)
 
 
-def reject(options: Options, ready: LoadedConfig) -> int:
+def reject(options: Options, loaded: LoadedConfig) -> int:
     """Report the errors, also to the terminal if the log goes elsewhere."""
     if not logs_to_stderr(options):
-        print_diagnostics(ready.diagnostics, sys.stderr)
-    status = ready.exit_status_at_start
+        print_diagnostics(loaded.diagnostics, sys.stderr)
+    status = loaded.exit_status_at_start
     log.event(f"Cannot run the configuration, exit status {status}", is_error=True)
     return status
 
 
-def enter_namespace(options: Options, ready: LoadedConfig, starter: Starter | None) -> int:
-    name = options.namespace or ready.settings.net_namespace
+def enter_namespace(options: Options, loaded: LoadedConfig, starter: Starter | None) -> int:
+    name = options.namespace or loaded.settings.net_namespace
     if name:
         try:
             namespaces.enter(name)
         except OSError as error:
             log.event(f"Unable to set network namespace {name} - exiting: {error.strerror}", is_error=True)
             return EXIT_FATAL
-    return lock_and_run(options, ready, paths(options, ready.settings), starter)
+    return lock_and_run(options, loaded, paths(options, loaded.settings), starter)
 
 
-def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: Starter | None) -> int:
+def lock_and_run(options: Options, loaded: LoadedConfig, files: Paths, starter: Starter | None) -> int:
     """Lock the pid files, go into the background, and run the daemon. Remove the pid files at the end.
 
     keepalived has a pid file for its main process and one for its checkers. Here both name this process.
     """
-    managers = other_managers(options, ready)
+    managers = other_managers(options, loaded)
     # Another keepalive-py is ignored for now. If it has the same pid file, `PidFile` raises AlreadyRunning
     # below, which is keepalived's answer too. Only one with another pid file is refused as a conflict.
-    refuse_second_manager(managers, but_ours=True)
-    held: list[PidFile] = []
+    refuse_second_manager(managers, ignores_ours=True)
+    pid_files: list[PidFile] = []
     try:
         pid_paths = [files.pid]
-        if ready.config is not None and ready.config.virtual_servers:
+        if loaded.config is not None and loaded.config.virtual_servers:
             pid_paths.append(files.checkers_pid)
         for path in dict.fromkeys(pid_paths):
-            held.append(PidFile(path))
+            pid_files.append(PidFile(path))
         refuse_second_manager(managers)
         files = with_free_control_socket(options, files)
         if not options.foreground:
             starter = go_into_background(starter)
-        write_pid(held, os.getpid())
+        write_pid(pid_files, os.getpid())
         if starter is not None:
             starter.detach(awaits_result=os.isatty(2) and options.role == "balancer")
-        return run_daemon(options, ready, files, lambda: hold_pid_file(held, files.checkers_pid), starter)
+        return run_daemon(
+            options, loaded, files, lambda: add_pid_file(pid_files, files.checkers_pid), starter
+        )
     except (AlreadyRunning, ConflictError):
         raise
     except PermissionError as error:
@@ -220,7 +222,7 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
         log.event(f"{error.filename or 'keepalive-py'}: {error.strerror}", is_error=True)
         return EXIT_FATAL
     finally:
-        for pid_file in held:
+        for pid_file in pid_files:
             pid_file.remove()
 
 
@@ -232,15 +234,15 @@ def go_into_background(starter: Starter | None) -> Starter | None:
     return starter or leave_starter()
 
 
-def hold_pid_file(held: list[PidFile], path: str) -> None:
+def add_pid_file(pid_files: list[PidFile], path: str) -> None:
     """Lock and write one more pid file, when a reload has added the first virtual server."""
-    if all(pid_file.path != path for pid_file in held):
+    if all(pid_file.path != path for pid_file in pid_files):
         try:
-            held.append(PidFile(path))
+            pid_files.append(PidFile(path))
         except (AlreadyRunning, OSError) as error:
             report_until_restart(path, error, f"Cannot write {path}: {error}; running without it")
         else:
-            write_pid(held[-1:], os.getpid())
+            write_pid(pid_files[-1:], os.getpid())
 
 
 def write_pid(files: Sequence[PidFile], pid: int) -> None:
@@ -258,27 +260,27 @@ def write_pid(files: Sequence[PidFile], pid: int) -> None:
             )
 
 
-def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
+def other_managers(options: Options, loaded: LoadedConfig) -> dict[Manager, str]:
     """Return the programs beside which this daemon must not run, each with the reason."""
     balances = (
         options.role == "balancer" and options.serve_checkers and options.dataplane in (AUTO, IPVS, NFTABLES)
     )
-    if not balances or ready.config is None or is_vrrp_only(ready.config, options):
+    if not balances or loaded.config is None or is_vrrp_only(loaded.config, options):
         return {}
     from keepalive_py.dataplane.claims import claim_of
     from keepalive_py.dataplane.table_managers import find_conflicts
 
-    claim = claim_of(ready.config, in_ipvs=options.dataplane != NFTABLES)
-    return find_conflicts(claim, ready.settings.net_namespace_ipvs)
+    claim = claim_of(loaded.config, in_ipvs=options.dataplane != NFTABLES)
+    return find_conflicts(claim, loaded.settings.net_namespace_ipvs)
 
 
-def refuse_second_manager(managers: Mapping[Manager, str], *, but_ours: bool = False) -> None:
-    """Raise TableManaged if another program manages the table. `but_ours` ignores keepalive-py itself."""
+def refuse_second_manager(managers: Mapping[Manager, str], *, ignores_ours: bool = False) -> None:
+    """Raise TableManaged if another program manages the table. `ignores_ours` ignores keepalive-py itself."""
     if not managers:
         return
     from keepalive_py.dataplane.table_managers import OURS, TableManaged
 
-    if but_ours:
+    if ignores_ours:
         managers = {manager: why for manager, why in managers.items() if manager.name != OURS}
     if managers:
         raise TableManaged(dict(managers))
@@ -299,36 +301,38 @@ def with_free_control_socket(options: Options, files: Paths) -> Paths:
 
 def run_daemon(
     options: Options,
-    ready: LoadedConfig,
+    loaded: LoadedConfig,
     files: Paths,
-    hold_checkers_pid: Callable[[], None],
+    add_checkers_pid: Callable[[], None],
     starter: Starter | None = None,
 ) -> int:
     """Set up the process, and run the event loop. If the daemon ends for an upgrade, execute the new program.
 
-    `hold_checkers_pid` is a callback that creates the checkers' pid file.
+    `add_checkers_pid` is a callback that creates the checkers' pid file.
     """
     # After an upgrade these signals are ignored, and must stay so until the daemon has set its handlers.
     reset_signals(keep=upgrade.IGNORED_SIGNALS)
     process.allow_core_files(options, log.event)
     process.raise_descriptor_limit(log.event)
     late_imports.make_cache_directories()
-    own = process.OwnProcess(options, log.event)
-    own.apply(ready.settings)
+    this_process = process.OwnProcess(options, log.event)
+    this_process.apply(loaded.settings)
     # `first_steps` may have forked a process for VRRP, which waits. Let it go on, or end it if unneeded.
-    if ready.config is not None and ready.config.vrrp_instances:
-        forked.confirm(options.namespace or ready.settings.net_namespace or "")
+    if loaded.config is not None and loaded.config.vrrp_instances:
+        forked.confirm(options.namespace or loaded.settings.net_namespace or "")
     else:
         forked.dismiss()
-    process_settings = ProcessSettings(own, hold_checkers_pid, starter.finish if starter else lambda: None)
+    process_settings = ProcessSettings(
+        this_process, add_checkers_pid, starter.finish if starter else lambda: None
+    )
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            status = runner.run(run_until_stopped(options, ready, files, process_settings))
+            status = runner.run(run_until_stopped(options, loaded, files, process_settings))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
             # Undo the configured process settings. The new program would take what it inherits for the
             # host's own settings, and return to those when a keyword is removed.
-            own.apply(GlobalDefs())
+            this_process.apply(GlobalDefs())
             upgrade.become()
     except Exception as error:  # a daemon in the background has no stderr
         log.internal_error("the daemon", error)
@@ -338,12 +342,12 @@ def run_daemon(
 
 
 async def run_until_stopped(
-    options: Options, ready: LoadedConfig, files: Paths, process_settings: ProcessSettings
+    options: Options, loaded: LoadedConfig, files: Paths, process_settings: ProcessSettings
 ) -> int:
     if options.role == "realserver":
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
-        return await RealServer(options, ready, ServiceNotifier.take_over()).run()
+        return await RealServer(options, loaded, ServiceNotifier.take_over()).run()
     # No automatic collection until the start has ended. The imported modules are frozen below.
     gc.disable()
     # Imported only now, so that it runs in parallel with the imports of the VRRP process.
@@ -352,5 +356,5 @@ async def run_until_stopped(
     gc.collect()
     gc.freeze()
     return await DaemonRuntime(
-        options, ready, files, ServiceNotifier.take_over(), process_settings=process_settings
+        options, loaded, files, ServiceNotifier.take_over(), process_settings=process_settings
     ).run()

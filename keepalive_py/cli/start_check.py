@@ -55,7 +55,7 @@ def rehearse(options: Options) -> None:
     if namespace:
         namespaces.enter(namespace)
     # The daemon that asks manages the table itself, so keepalive-py does not count as a conflict.
-    start.refuse_second_manager(start.other_managers(options, ready), but_ours=True)
+    start.refuse_second_manager(start.other_managers(options, ready), ignores_ours=True)
     asyncio.run(open_dataplane(options, ready.config))
     for module in MODULES:
         importlib.import_module(module)

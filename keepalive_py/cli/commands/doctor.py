@@ -144,7 +144,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     """Return the examination, and the daemon's problems that the examination does not cover."""
     from keepalive_py.diagnosis.doctor import Doctor, Examination
 
-    status, daemon_error = daemon_status(args.control)
+    status, daemon_error = ask_daemon(args.control)
     # A daemon runs but does not answer, so it is not known which files it uses.
     if daemon_error and not args.file:
         raise KeepaliveError(f"{daemon_error}; name its configuration with -f")
@@ -155,29 +155,29 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     else:
         reading = read_running(options, args.control, status["configuration"]["digest"])
     loaded = reading.loaded
-    config = valid(loaded.config, options)
+    config = require_valid(loaded.config, options)
     if any(vs.has_dns_pools for vs in config.virtual_servers):
         config = with_running_members(config, args.control)
     chosen: Sequence[VirtualServer] = ()
-    only = None
-    # SERVICE may name a VRRP instance, and then no service is chosen. `only` is the address and port that it
-    # selects among the members of a group.
+    group_member = None
+    # SERVICE may name a VRRP instance, and then no service is chosen. `group_member` is the address and port
+    # that it selects among the members of a group.
     if args.service not in config.vrrp_instances:
-        chosen, only = select(config, args.service)
+        chosen, group_member = select(config, args.service)
     instances = instances_of(config, args.service, chosen) if options.run_vrrp else []
     wait = args.wait or (WAIT_FOR_NAMED if args.client else WAIT)
     examination = Examination(files_differ=reading.files_differ)
-    with examining(instances, config, loaded.diagnostics, args, options.namespace, examination):
+    with examining_vrrp(instances, config, loaded.diagnostics, args, options.namespace, examination):
         if chosen:
-            of_services = run_in(
+            service_results = run_in(
                 table_namespace(args, options, config),
                 lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout, wait, args.client).examine(
-                    chosen, only
+                    chosen, group_member
                 ),
             )
-            examination.reports = of_services.reports
-            examination.gaps = of_services.gaps
-    examination.gaps += filter(None, (daemon_error, reading.doubt))
+            examination.reports = service_results.reports
+            examination.gaps = service_results.gaps
+    examination.gaps += filter(None, (daemon_error, reading.warning))
     return examination, conclude(examination, config, daemon.problems if daemon else (), args)
 
 
@@ -189,7 +189,7 @@ def daemon_view(status: Row, control: str) -> DaemonView:
         dataplane=str(status["table"]["dataplane"]),
         problems=[Problem.from_json(row) for row in status["problems"]],
         toa_trouble=toa["trouble"] if toa else None,
-        handshakes=lambda: daemon_status(control, "/v1/handshakes").body,
+        handshakes=lambda: ask_daemon(control, "/v1/handshakes").body,
     )
 
 
@@ -211,7 +211,7 @@ def instances_of(config: Config, name: str | None, chosen: Sequence[VirtualServe
 
 
 @contextlib.contextmanager
-def examining(
+def examining_vrrp(
     instances: Sequence[VrrpInstance], config: Config, diagnostics: Sequence[Diagnostic],
     args: argparse.Namespace, namespace: str | None, examination: Examination,
 ) -> Iterator[None]:  # fmt: skip
@@ -223,11 +223,11 @@ def examining(
     from keepalive_py.diagnosis.instances import InstanceDoctor
 
     def read_rows() -> dict[str, Row] | None:
-        reply = daemon_status(args.control, "/v1/vrrp").body
+        reply = ask_daemon(args.control, "/v1/vrrp").body
         return reply and {row["instance"]: row for row in reply["instances"]}
 
     def read_problems() -> list[Problem]:
-        status = daemon_status(args.control).body
+        status = ask_daemon(args.control).body
         return [Problem.from_json(row) for row in status["problems"]] if status else []
 
     if not instances:
@@ -257,7 +257,7 @@ class DaemonReply(NamedTuple):
     error: str = ""  # why a running daemon has not answered; "" also if none runs
 
 
-def daemon_status(path: str, resource: str = "/v1/status") -> DaemonReply:
+def ask_daemon(path: str, resource: str = "/v1/status") -> DaemonReply:
     try:
         return DaemonReply(Client(path).get(resource))
     except (NotAnswered, RequestRejected) as error:
@@ -268,7 +268,7 @@ def daemon_status(path: str, resource: str = "/v1/status") -> DaemonReply:
 
 def with_running_members(config: Config, control: str) -> Config:
     """Give each `dns_pool` the servers that the daemon has from it. Without a daemon it has none."""
-    reply = daemon_status(control, "/v1/servers").body or {"servers": []}
+    reply = ask_daemon(control, "/v1/servers").body or {"servers": []}
     members: dict[tuple[str, str], list[Member]] = {}
     for row in reply["servers"]:
         # A server with a `departure` is no longer listed by its source.
@@ -293,7 +293,7 @@ def source_of(args: argparse.Namespace, status: Row | None) -> Options:
     )
 
 
-def valid(config: Config | None, options: Options) -> Config:
+def require_valid(config: Config | None, options: Options) -> Config:
     if config is None:
         name = options.template or options.config_file
         raise KeepaliveError(
@@ -307,19 +307,19 @@ def select(config: Config, name: str | None) -> tuple[Sequence[VirtualServer], E
     if name is None:
         return config.virtual_servers, None
     wanted = parse_name(name)
-    only = None if wanted.address is None else Endpoint(wanted.address, wanted.port or 0)
+    group_member = None if wanted.address is None else Endpoint(wanted.address, wanted.port or 0)
 
     def is_chosen(vs: VirtualServer) -> bool:
         if is_service(vs, name, config):
             return True
-        if not only or not vs.group:
+        if not group_member or not vs.group:
             return False
-        return any(service.is_at(only) for service in services_of(config, [vs]))
+        return any(service.is_at(group_member) for service in services_of(config, [vs]))
 
     chosen = [vs for vs in config.virtual_servers if is_chosen(vs)]
     if not chosen:
         raise KeepaliveError(f"the configuration has no virtual server {name}")
-    return chosen, only
+    return chosen, group_member
 
 
 # ------------------------------------------------------------ on a real server
@@ -333,8 +333,8 @@ def examine_real_server(args: argparse.Namespace) -> list[Report]:
         if args.method:
             return [examine(host, role_of_arguments(args))]
         options = source_of(args, None)
-        config = fill_pools(valid(read(options).config, options), lambda vs, pool: ())
-        chosen, only = select(config, args.service)
+        config = fill_pools(require_valid(read(options).config, options), lambda vs, pool: ())
+        chosen, group_member = select(config, args.service)
         blocks = [block for block in config.extensions.get("toa", ()) if isinstance(block, Toa)]
         toa = toa_readers([module for block in blocks for module in block.modules])
         read_kinds = kinds_of_program()
@@ -342,7 +342,7 @@ def examine_real_server(args: argparse.Namespace) -> list[Report]:
         for service in services_of(config, chosen):
             virtual = service.key.endpoint
             protocol = service.key.protocol
-            if not virtual or not protocol or (only is not None and not service.is_at(only)):
+            if not virtual or not protocol or (group_member is not None and not service.is_at(group_member)):
                 continue
             for server in service.servers:
                 if not host.is_local(server.endpoint.address):

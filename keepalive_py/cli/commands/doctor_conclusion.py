@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 # Kinds of problems that the daemon infers from the host's settings alone. The doctor drops the daemon's
 # reports of these, because it makes the same tests and can also weigh them against the clients' traffic.
-WEIGHED_KINDS: Final = frozenset((
+RETESTED_KINDS: Final = frozenset((
     "forwarding_off", "firewall_drops", "no_route", "not_on_link", "address_missing", "address_hidden",
 ))  # fmt: skip
 # For each VRRP problem, the kinds of problems that it causes in a service's report. These are removed from
@@ -38,21 +38,21 @@ SYMPTOMS: Final = {
     "vrrp_second_master": ("second_owner",),
 }  # fmt: skip
 # Problems of a service that explain why its VRRP instance sees a second owner of the address.
-EXPLAINING_AN_OWNER: Final = frozenset(("second_owner", "server_answers_arp", "address_covers_server"))
+CAUSES_OF_SECOND_OWNER: Final = frozenset(("second_owner", "server_answers_arp", "address_covers_server"))
 
 
 def conclude(
-    examination: Examination, config: Config, known: Sequence[Problem], args: argparse.Namespace
+    examination: Examination, config: Config, daemon_problems: Sequence[Problem], args: argparse.Namespace
 ) -> list[Problem]:
     """Remove symptoms, apply `expected_problem` and add the gaps, all in place.
 
-    Return those of the daemon's problems (`known`) that the examination does not cover.
+    Return those of the daemon's problems (`daemon_problems`) that the examination does not cover.
     """
     remove_symptoms(examination)
     for report in (*examination.instances, *examination.reports):
         report.expect(config.global_defs.expected_problems)
     add_gaps(examination, args)
-    return uncovered_problems(examination, known, args)
+    return uncovered_problems(examination, daemon_problems, args)
 
 
 def problems_in(reports: Sequence[Report]) -> list[Problem]:
@@ -65,11 +65,11 @@ def remove_symptoms(examination: Examination) -> None:
     for problem in problems_in(examination.instances):
         if problem.severity is Severity.CRITICAL:
             symptoms.update(SYMPTOMS.get(problem.kind, ()))
-    if any(problem.kind in EXPLAINING_AN_OWNER for problem in problems_in(examination.reports)):
+    if any(problem.kind in CAUSES_OF_SECOND_OWNER for problem in problems_in(examination.reports)):
         for report in examination.instances:
-            report.findings = without(report.findings, {"second_owner"})
+            report.findings = without_kinds(report.findings, {"second_owner"})
     for report in examination.reports:
-        report.findings = without(report.findings, symptoms)
+        report.findings = without_kinds(report.findings, symptoms)
 
 
 def add_gaps(examination: Examination, args: argparse.Namespace) -> None:
@@ -92,17 +92,17 @@ def add_gaps(examination: Examination, args: argparse.Namespace) -> None:
 
 
 def uncovered_problems(
-    examination: Examination, known: Sequence[Problem], args: argparse.Namespace
+    examination: Examination, daemon_problems: Sequence[Problem], args: argparse.Namespace
 ) -> list[Problem]:
     """Return the daemon's problems that concern the selected service, and that the reports do not cover."""
     reports = (*examination.instances, *examination.reports)
     covered_kinds = {problem.kind for problem in problems_in(reports)}
     if covered_kinds:
         covered_kinds.add("half_open")  # a symptom of what was found
-    covered_kinds |= WEIGHED_KINDS
+    covered_kinds |= RETESTED_KINDS
     examined_instances = {report.service for report in examination.instances}
     uncovered = []
-    for problem in known:
+    for problem in daemon_problems:
         if problem.kind in covered_kinds or problem.where in examined_instances:
             continue
         # The added spaces keep a name that ends in port 80 from matching one that ends in 8080.
@@ -129,7 +129,7 @@ def main_cause(problems: Sequence[Problem], instances: Sequence[Report]) -> Prob
     return cause
 
 
-def without(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding]:
+def without_kinds(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding]:
     return [finding for finding in findings if finding.problem is None or finding.problem.kind not in kinds]
 
 

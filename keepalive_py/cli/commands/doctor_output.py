@@ -31,12 +31,14 @@ def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> st
     return f"{text}; not seen: {', '.join(skipped)}" if skipped else text
 
 
-def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
+def lines(examination: Examination, daemon_problems: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
     reports = (*examination.instances, *examination.reports)
     for report in reports:
         # Instances and services are counted separately against MAX_DETAILED.
-        alike = examination.instances if report.service.startswith("vrrp_instance ") else examination.reports
-        if len(alike) > MAX_DETAILED and not report.problems():
+        same_category = (
+            examination.instances if report.service.startswith("vrrp_instance ") else examination.reports
+        )
+        if len(same_category) > MAX_DETAILED and not report.problems():
             yield f"{report.service}: {all_clear([report]).replace(' in 1 service', '')}"
             continue
         yield report.service
@@ -45,9 +47,9 @@ def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer)
                 yield from problem_lines(step.step.value, problem, report.service, paint)
             if not step.problems:
                 yield head(step.outcome, step.step.value, paint) + printable("; ".join(step.notes))
-    if others:
+    if daemon_problems:
         yield "the daemon also reports"
-    for problem in others:
+    for problem in daemon_problems:
         yield from problem_lines("", problem, "", paint)
     if reports:
         for gap in examination.gaps:

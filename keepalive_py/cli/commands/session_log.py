@@ -38,13 +38,13 @@ URGENT_TIMEOUT: Final = 3.0  # s for the poll at the start and for new services,
 OVERVIEW_TIMEOUT: Final = 5.0  # s for reading the names, after the daemon has answered the poll
 # The pause after a poll is this factor times the poll's duration, up to MAX_PAUSE. So a busy daemon is asked
 # less often: a poll of 2 ms is repeated after 0.2 s.
-PAUSE: Final = 100
+PAUSE_FACTOR: Final = 100
 MAX_PAUSE: Final = 1.0  # s
 # Seconds for which an older daemon may answer with a cached overview from before a reload. So the names are
 # read a second time, this long after a change.
-SHARED_TIME: Final = 5.0
-# The factor in place of PAUSE after a request has failed.
-FAILURE_PAUSE: Final = 10
+OVERVIEW_CACHE_TIME: Final = 5.0
+# The factor in place of PAUSE_FACTOR after a request has failed.
+FAILURE_PAUSE_FACTOR: Final = 10
 MAX_FAILURE_PAUSE: Final = 10.0  # s
 
 
@@ -75,26 +75,26 @@ class ServiceNames:
         self._ranges: list[tuple[ServiceRange, str]] = []
         self._look_up = lru_cache(maxsize=1 << 16)(self._search)
         self._version: _ConfigVersion | None = None  # from which the names were read
-        self._due = 0.0  # the monotonic time of the next poll
-        self._read_again_at = math.inf  # see SHARED_TIME
+        self._next_poll_at = 0.0  # the monotonic time of the next poll
+        self._read_again_at = math.inf  # see OVERVIEW_CACHE_TIME
 
     def refresh(self, *, is_urgent: bool = True) -> None:
         """Read the names again if the daemon runs another configuration, or in any case with `is_urgent`."""
         began = time.monotonic()
-        if began < self._due and not is_urgent:
+        if began < self._next_poll_at and not is_urgent:
             return
         try:
             running = Client(self._control, URGENT_TIMEOUT if is_urgent else NAMES_TIMEOUT).get("/v1/config")
-            pause = min(PAUSE * (time.monotonic() - began), MAX_PAUSE)
+            pause = min(PAUSE_FACTOR * (time.monotonic() - began), MAX_PAUSE)
             version = _ConfigVersion(running.get("applied_at"), running.get("reloading"))
             has_changed = is_urgent or version != self._version
             if has_changed or began >= self._read_again_at:
                 self._read(Client(self._control, OVERVIEW_TIMEOUT))
                 self._version = version
-                self._read_again_at = began + SHARED_TIME if has_changed else math.inf
+                self._read_again_at = began + OVERVIEW_CACHE_TIME if has_changed else math.inf
         except KeepaliveError:
-            pause = min(FAILURE_PAUSE * (time.monotonic() - began), MAX_FAILURE_PAUSE)
-        self._due = time.monotonic() + pause
+            pause = min(FAILURE_PAUSE_FACTOR * (time.monotonic() - began), MAX_FAILURE_PAUSE)
+        self._next_poll_at = time.monotonic() + pause
 
     def _read(self, client: Client) -> None:
         present = list(_named_ranges(client.get("/v1/overview")["overview"]))
@@ -181,7 +181,7 @@ def follow(args: argparse.Namespace, wanted: Filter) -> int:
     is_by_name = isinstance(args.service, str) and parse_name(args.service).address is None
     names = ServiceNames(args.control, args.service if is_by_name else "", wanted.ranges or ())
     # The number of connections still to print; None for no limit.
-    left = args.limit
+    remaining = args.limit
     with contextlib.closing(_start(args.namespace)) as follower, _catching_signals() as signals:
         names.refresh()
         printer = Printer(names, args.summary, as_json=args.json)
@@ -194,11 +194,11 @@ def follow(args: argparse.Namespace, wanted: Filter) -> int:
                 wanted = wanted._replace(ranges=names.selected)
             printer.report_gap(batch)
             selected = set(wanted.select(connection.session for connection in batch.ended))
-            ended = [connection for connection in batch.ended if connection.session in selected][:left]
+            ended = [connection for connection in batch.ended if connection.session in selected][:remaining]
             printer.add(ended)
-            if left is not None:
-                left -= len(ended)
-            if left == 0:
+            if remaining is not None:
+                remaining -= len(ended)
+            if remaining == 0:
                 break
         printer.end_period()
     return 0

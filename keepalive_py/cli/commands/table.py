@@ -73,9 +73,13 @@ def lines(table: Table, counters: AllCounters) -> Iterator[str]:
     yield f"  -> {'Real server':<43} {'Forward':<8} {'Weight':>6} {'Active':>8} {'Inactive':>8}"
     for entry in in_order(table):
         yield f"{entry.service.key!s:<48} {entry.service.scheduler:<10} {flags(entry)}".rstrip()
-        known = counters.get(entry.service.key)
+        service_counters = counters.get(entry.service.key)
         for destination in entry.destinations.values():
-            yield destination_line(destination, counters_of(known, destination), is_counted(known))
+            yield destination_line(
+                destination,
+                counters_of(service_counters, destination),
+                counts_open_connections(service_counters),
+            )
         for address in entry.local_addresses:
             yield f"  local address {address}"
 
@@ -97,10 +101,10 @@ def method(destination: Destination) -> str:
     return "LOCAL" if destination.local else destination.forwarding.value
 
 
-def destination_line(destination: Destination, counters: Counters, has_open: bool = True) -> str:
-    """Format a real server. `has_open` is false if the dataplane does not count open connections."""
+def destination_line(destination: Destination, counters: Counters, counts_open: bool = True) -> str:
+    """Format a real server. `counts_open` is false if the dataplane does not count open connections."""
     active, inactive = (
-        (counters.active_connections, counters.inactive_connections) if has_open else ("-", "-")
+        (counters.active_connections, counters.inactive_connections) if counts_open else ("-", "-")
     )
     return (
         f"  -> {destination.endpoint!s:<43} {method(destination):<8} {destination.weight:>6}"
@@ -108,27 +112,31 @@ def destination_line(destination: Destination, counters: Counters, has_open: boo
     )
 
 
-def is_counted(known: ServiceCounters | None) -> bool:
+def counts_open_connections(service_counters: ServiceCounters | None) -> bool:
     """Return whether the dataplane reports open connections."""
-    return known is None or known.knows_open_connections
+    return service_counters is None or service_counters.knows_open_connections
 
 
-def counters_of(known: ServiceCounters | None, destination: Destination) -> Counters:
-    return NO_COUNTERS if known is None else known.destinations.get(destination.endpoint, NO_COUNTERS)
+def counters_of(service_counters: ServiceCounters | None, destination: Destination) -> Counters:
+    return (
+        NO_COUNTERS
+        if service_counters is None
+        else service_counters.destinations.get(destination.endpoint, NO_COUNTERS)
+    )
 
 
 def entry_as_json(entry: ServiceEntry, counters: AllCounters) -> dict[str, object]:
     service = entry.service
-    known = counters.get(entry.service.key)
+    service_counters = counters.get(entry.service.key)
     # If the dataplane does not count open connections, report these counters as null, not as 0.
-    kinds = () if is_counted(known) else ("active", "inactive", "persistent")
+    kinds = () if counts_open_connections(service_counters) else ("active", "inactive", "persistent")
     unknown = {f"{kind}_connections": None for kind in kinds}
     return {
         "service": str(service.key),
         "scheduler": service.scheduler,
         "flags": flags(entry).split(),
         "persistence_timeout": service.persistence_timeout,
-        "counters": counters_as_json(NO_COUNTERS if known is None else known.service),
+        "counters": counters_as_json(NO_COUNTERS if service_counters is None else service_counters.service),
         "local_addresses": [str(address) for address in entry.local_addresses],
         "destinations": [
             {
@@ -137,7 +145,7 @@ def entry_as_json(entry: ServiceEntry, counters: AllCounters) -> dict[str, objec
                 "weight": destination.weight,
                 "upper_threshold": destination.u_threshold,
                 "lower_threshold": destination.l_threshold,
-                "counters": counters_as_json(counters_of(known, destination)) | unknown,
+                "counters": counters_as_json(counters_of(service_counters, destination)) | unknown,
             }
             for destination in entry.destinations.values()
         ],

@@ -39,18 +39,18 @@ def copy_of(
     - `renaming`: replaces the original's address and port in all lines.
     - `overridden`: lines that the caller will set afterwards, so it does not matter what they name.
     """
-    layout.require_whole(block)
+    layout.require_editable_entry(block)
     for inner in block.descendants():
         is_copied = inner not in overridden and inner not in values
-        if is_copied and _is_unclear(block, inner, renaming):
-            raise _unclear(layout, block, inner)
+        if is_copied and _is_ambiguous(block, inner, renaming):
+            raise _ambiguity_error(layout, block, inner)
         is_renamed = is_copied and renaming.applied(inner.line.raw) != inner.line.raw
         if inner in values or is_renamed:
             _require_in_text(layout, block, inner)
     return f"{block.keyword} {head}{renaming.applied(_body(layout, block, values))}"
 
 
-def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
+def _is_ambiguous(block: Entry, inner: Entry, renaming: Renaming) -> bool:
     """Tell whether the line `inner` may refer to the original in a way that cannot be rewritten safely.
 
     `leaves_address` and `leaves_port` say that the old address or port would remain after the renaming.
@@ -71,12 +71,14 @@ def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
         return False
     # A bare port is taken for the original's in a real server's block, in a service's own lines, and beside
     # the old address. Deeper in a service's block, it belongs to one of the real servers.
-    is_own = block.keyword in SERVER_KEYWORDS or inner.parent is block or renaming.mentions_address(text)
-    return is_own and renaming.leaves_port(text)
+    is_about_original = (
+        block.keyword in SERVER_KEYWORDS or inner.parent is block or renaming.mentions_address(text)
+    )
+    return is_about_original and renaming.leaves_port(text)
 
 
-def _unclear(layout: Layout, block: Entry, inner: Entry) -> EditError:
-    """Return the error for an unclear line, with the path by which `--set` can give its value."""
+def _ambiguity_error(layout: Layout, block: Entry, inner: Entry) -> EditError:
+    """Return the error for an ambiguous line, with the path by which `--set` can give its value."""
     steps = []
     entry = inner
     while entry is not block and entry.parent is not None:
@@ -96,11 +98,11 @@ def _unclear(layout: Layout, block: Entry, inner: Entry) -> EditError:
 
 def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
     """Raise EditError unless a line that must change is written in the block's own text."""
-    source = layout.source_of(inner.line) if inner.file == block.file else "is in an included file"
-    if source:
+    reason = layout.why_not_editable(inner.line) if inner.file == block.file else "is in an included file"
+    if reason:
         raise EditError(
             f"{layout.position(inner.line.span)}: `{inner.keyword}` must differ in the copy, but "
-            f"{source.partition(': ')[0]}: copy the block by hand, or add it without --like"
+            f"{reason.partition(': ')[0]}: copy the block by hand, or add it without --like"
         )
 
 
@@ -120,7 +122,7 @@ def _body(layout: Layout, block: Entry, values: Mapping[Entry, str]) -> str:
         splices.append(Splice(block.file, value_start - start, document.end_of(entry.line) - start, value))
     for line in (block.line, block.opening):
         end = document.end_of(line)
-        comment = (document.idle_rest(end) or "").rstrip("\r\n")
+        comment = (document.trailing_comment(end) or "").rstrip("\r\n")
         splices.append(Splice(block.file, end - start, end - start + len(comment)))
     body = document.text[start : document.end_of(block.last_line)]
     return spliced(body, splices)

@@ -22,7 +22,7 @@ __all__ = ["Document", "NewLine", "Splice", "nested", "spliced"]
 BLANKS: Final = " \t"
 DEFAULT_INDENT: Final = "    "
 # The rest of a physical line that has no code: blanks, perhaps a comment, and the line end.
-IDLE_REST: Final = re.compile(r"[ \t\r]*(?:[#!][^\n]*)?(?:\n|\Z)")
+TRAILING_COMMENT: Final = re.compile(r"[ \t\r]*(?:[#!][^\n]*)?(?:\n|\Z)")
 FIRST_INDENTATION: Final = re.compile(r"^([ \t]+)[^\s#!]", re.MULTILINE)
 
 
@@ -80,21 +80,21 @@ class Document:
     def text_of(self, entry: Entry) -> str:
         return self.text[self.start_of(entry.line) : self.end_of(entry.last_line)]
 
-    def before(self, position: int) -> str:
+    def line_prefix(self, position: int) -> str:
         """Return the part of the physical line before a position."""
         return self.text[self.text.rfind("\n", 0, position) + 1 : position]
 
-    def idle_rest(self, position: int) -> str | None:
+    def trailing_comment(self, position: int) -> str | None:
         """Return the rest of the physical line, including its line end, or None if more code follows on
         it.
         """
-        rest = IDLE_REST.match(self.text, position)
+        rest = TRAILING_COMMENT.match(self.text, position)
         return None if rest is None else rest[0]
 
     def insert_after(self, anchor: LogicalLine, indent: str, lines: Sequence[NewLine]) -> Splice:
         """Insert below the physical line of `anchor`, or right after `anchor` if more code follows it."""
         position = self.end_of(anchor)
-        rest = self.idle_rest(position)
+        rest = self.trailing_comment(position)
         if rest is None:
             return self._insert_within_line(position, indent, lines)
         return self._insert_lines(position + len(rest), indent, lines)
@@ -102,9 +102,9 @@ class Document:
     def insert_before(self, closing: LogicalLine, indent: str, lines: Sequence[NewLine]) -> Splice:
         """Insert above a closing brace, or right before it if other code precedes it on its line."""
         position = self.start_of(closing)
-        before = self.before(position)
-        end_of_code = position - len(before) + len(before.rstrip(BLANKS))
-        if before.strip(BLANKS):
+        prefix_text = self.line_prefix(position)
+        end_of_code = position - len(prefix_text) + len(prefix_text.rstrip(BLANKS))
+        if prefix_text.strip(BLANKS):
             return self._insert_within_line(end_of_code, indent, lines)
         return self._insert_lines(end_of_code, indent, lines)
 
@@ -115,7 +115,7 @@ class Document:
         """`position` is the start of a line, or the end of a file whose last line has no line end."""
         newline = self._newline_near(position)
         body = indent + self._joined(lines, indent, newline)
-        text = newline + body if self.before(position) else body + newline
+        text = newline + body if self.line_prefix(position) else body + newline
         return Splice(self.file, position, position, text)
 
     def _insert_within_line(self, position: int, indent: str, lines: Sequence[NewLine]) -> Splice:
@@ -144,21 +144,21 @@ class Document:
 
     def indent_of(self, line: LogicalLine) -> str:
         """Return the indentation of the physical line."""
-        before = self.before(self.start_of(line))
-        return before[: len(before) - len(before.lstrip(BLANKS))]
+        prefix_text = self.line_prefix(self.start_of(line))
+        return prefix_text[: len(prefix_text) - len(prefix_text.lstrip(BLANKS))]
 
     def starts_line(self, line: LogicalLine) -> bool:
-        return not self.before(self.start_of(line)).strip(BLANKS)
+        return not self.line_prefix(self.start_of(line)).strip(BLANKS)
 
     def remove(self, entry: Entry) -> Splice:
         """Remove an entry. If no other code shares its physical lines, remove those, with a final comment."""
         start = self.start_of(entry.line)
         end = self.end_of(entry.last_line)
-        before = self.before(start)
-        rest = self.idle_rest(end)
-        line_start = start - len(before)
-        if before.strip(BLANKS):
-            return Splice(self.file, line_start + len(before.rstrip(BLANKS)), end)
+        prefix_text = self.line_prefix(start)
+        rest = self.trailing_comment(end)
+        line_start = start - len(prefix_text)
+        if prefix_text.strip(BLANKS):
+            return Splice(self.file, line_start + len(prefix_text.rstrip(BLANKS)), end)
         if rest is None:
             return self._remove_start_of_line(entry, start, end)
         # The file's last line has no line end, so remove the line end before the entry instead.

@@ -83,7 +83,7 @@ def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry
         except UnknownTarget:  # an earlier setting may create the block
             continue
         if not missing_blocks:
-            for entry in _entries(layout, inner, keywords[-1], steps[-1]).both:
+            for entry in _find_entries(layout, inner, keywords[-1], steps[-1]).both:
                 overridden.add(entry)
                 if is_off(keywords[-1], value):
                     overridden.update(entry.descendants())
@@ -138,7 +138,7 @@ def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
     return declared is not None and keyword.name in (declared.name, declared.deprecated)
 
 
-def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> _Matches:
+def _find_entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> _Matches:
     """Return the entries that a step selects in the main file, and those in the side file.
 
     Raises EditError if the keyword is set in a side block that also extends a service which is not selected,
@@ -179,7 +179,7 @@ def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> _Matc
 def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> Scope | None:
     """Return the block that a step selects, or None. Raises EditError if it selects several."""
     assert isinstance(keyword.kind, Block)
-    main, side = _entries(layout, scope, keyword, step)
+    main, side = _find_entries(layout, scope, keyword, step)
     entries = [*main, *side]
     if len(entries) > 1 and not keyword.kind.merged:
         positions = ", ".join(layout.position(entry.line.span) for entry in entries)
@@ -197,13 +197,13 @@ def _descend(
     for index, step in enumerate(steps[:-1]):
         inner = _inner_scope(layout, scope, keywords[index], step)
         if inner is None:
-            _require_plain_block(layout, scope, keywords[index], step)
+            _refuse_creating_named_block(layout, scope, keywords[index], step)
             return scope, keywords[index:-1]
         scope = inner
     return scope, ()
 
 
-def _require_plain_block(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
+def _refuse_creating_named_block(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
     """Refuse to create a missing block that has a name or number: that is more likely a typo."""
     if len(step.split()) > 1 or getattr(keyword.kind, "head", None) is not None:
         raise UnknownTarget(
@@ -220,7 +220,7 @@ def _unset(layout: Layout, scope: Scope, path: str) -> list[Splice]:
     scope, missing_blocks = _descend(layout, scope, steps, keywords)
     if missing_blocks:
         return []
-    main, side = _entries(layout, scope, keywords[-1], steps[-1])
+    main, side = _find_entries(layout, scope, keywords[-1], steps[-1])
     return [*map(layout.remove, main), *(scope.remove_from_side(layout, entry) for entry in side)]
 
 
@@ -235,12 +235,12 @@ def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
         return _unset(layout, scope, path)
     line = line_for(keyword, value, layout.defined)
     scope, missing_blocks = _descend(layout, scope, steps, keywords)
-    if not missing_blocks and (existing := _entries(layout, scope, keyword, steps[-1]).both):
+    if not missing_blocks and (existing := _find_entries(layout, scope, keyword, steps[-1]).both):
         return _change(layout, scope, keyword, line, existing)
     # The line does not exist. Build it, and wrap it in the blocks of the path that are missing too.
     lines = [NewLine(line.raw)]
     if isinstance(keyword.kind, Block):
-        _require_plain_block(layout, scope, keyword, steps[-1])
+        _refuse_creating_named_block(layout, scope, keyword, steps[-1])
         lines = nested(keyword.name, [])
     for missing in reversed(missing_blocks):
         lines = nested(missing.name, lines)
@@ -248,7 +248,7 @@ def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
     # `since` is "ours" for a keyword that keepalived does not know.
     is_extension = any(declared.since == "ours" for declared in new_keywords)
     if scope.main and not is_extension:
-        _require_known_value(layout, scope.first, keyword, line)
+        _refuse_fullnat_in_main(layout, scope.first, keyword, line)
     return [_insert(layout, scope, new_keywords[0], lines, is_extension)]
 
 
@@ -267,9 +267,9 @@ def _change(
     if is_single and all(_has_value(keyword, entry, line) for entry in effective):
         return []
     first, *others = entries
-    layout.require_line(first.line)
+    layout.require_editable_line(first.line)
     if first.parent in scope.main:
-        _require_known_value(layout, first, keyword, line)
+        _refuse_fullnat_in_main(layout, first, keyword, line)
     return [_with_value(layout, scope.grammar, first, keyword, line), *map(layout.remove, others)]
 
 
@@ -306,13 +306,13 @@ def _with_value(
     return Splice(entry.file, start, end, text)
 
 
-def _require_known_value(layout: Layout, near: Entry, keyword: Keyword, line: LogicalLine) -> None:
+def _refuse_fullnat_in_main(layout: Layout, near: Entry, keyword: Keyword, line: LogicalLine) -> None:
     """Refuse to write FULLNAT, which keepalived does not know, into the main file."""
     if keyword.into == "forwarding" and line.text(1) in FULLNAT and not layout.extensions_in_main:
-        raise _needs_extensions(layout, near, line.raw)
+        raise _extension_error(layout, near, line.raw)
 
 
-def _needs_extensions(layout: Layout, near: Entry, text: str) -> EditError:
+def _extension_error(layout: Layout, near: Entry, text: str) -> EditError:
     return EditError(
         f"{layout.position(near.line.span)}: keepalived could no longer read this file with `{text}` here: "
         "accept that with --extensions-in-main, or `extensions_in_main=True`"
@@ -328,7 +328,7 @@ def _insert(
     """
     if is_extension and scope.main and not layout.extensions_in_main:
         if scope.parent is not None and not scope.side_head:
-            raise _needs_extensions(layout, scope.first, keyword.name)
+            raise _extension_error(layout, scope.first, keyword.name)
         return scope.add_to_side(layout, lines)
     block = (scope.main or scope.side)[-1]
     if len(lines) > 1 or block.parent is None:
@@ -338,10 +338,10 @@ def _insert(
         return layout.insert_after(anchor, lines)
     assert block.opening is not None
     document = layout.document(block.opening.span.file)
-    has_own_line = document.idle_rest(document.end_of(block.opening)) is not None
+    has_own_line = document.trailing_comment(document.end_of(block.opening)) is not None
     # Insert at the top if the `{` ends an editable line. The forwarding method has to go there in any case,
     # because it applies only to the servers below it.
-    if (has_own_line and not layout.source_of(block.opening)) or keyword.into == "forwarding":
+    if (has_own_line and not layout.why_not_editable(block.opening)) or keyword.into == "forwarding":
         return layout.insert_first(block, lines)
     return layout.insert_last(block, lines)
 
@@ -355,5 +355,5 @@ def _anchor(layout: Layout, block: Entry, keyword: Keyword) -> Entry | None:
     candidates = [entry for entry in block.children if keyword.name.startswith(f"{entry.keyword}_")]
     if not candidates:
         candidates = list(takewhile(lambda entry: not entry.is_block, block.children))
-    own = [entry for entry in candidates if entry.file == block.file and layout.is_editable(entry)]
-    return own[-1] if own else None
+    editable = [entry for entry in candidates if entry.file == block.file and layout.is_editable(entry)]
+    return editable[-1] if editable else None

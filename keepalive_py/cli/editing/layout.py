@@ -45,7 +45,7 @@ class Layout:
         self.extensions_in_main = extensions_in_main
         self.defined: set[str] = set()  # the names of variables
         self._files = files
-        self._readings: Counter[str] = Counter()  # how often each file is included, by real path
+        self._include_counts: Counter[str] = Counter()  # how often each file is included, by real path
         self._documents: dict[str, Document] = {}
         self.main = self._outline(files.main)
         self.side = self._outline(files.side)
@@ -53,7 +53,7 @@ class Layout:
     def _outline(self, path: str) -> Entry:
         reader = LineReader(path, self._files, self._files.read_options)
         top = outline(path, reader)
-        self._readings.update(map(self._files.identity, reader.files.paths))
+        self._include_counts.update(map(self._files.identity, reader.files.paths))
         self.defined.update(reader.definitions)
         return top
 
@@ -64,19 +64,19 @@ class Layout:
 
     def position(self, span: Span) -> str:
         """Return "FILE:LINE" for a message. For a rendered text, that is the position in its template."""
-        original = self._files.place(span)
+        original = self._files.original_span(span)
         return f"{original.file}:{original.line}"
 
     # Which lines may be changed.
 
-    def source_of(self, line: LogicalLine) -> str:
+    def why_not_editable(self, line: LogicalLine) -> str:
         """Return why a line cannot be edited, with the remedy. Return "" if it can."""
         span = line.span
         if self._files.is_rendered(span.file):
             return "comes from this template: edit it or its values"
         document = self.document(span.file)
         start = document.start_of(line)
-        before = document.before(start)
+        before = document.line_prefix(start)
         written = document.text[start : document.end_of(line)]
         if sequence := SEQUENCE.search(before):
             return f"comes from `{sequence[1]}`: edit that line by hand"
@@ -85,7 +85,7 @@ class Layout:
             return f"comes from the variable `${variable[1]}`: edit its definition, or that line, by hand"
         if condition := CONDITION.search(before):
             return f"depends on the node, by `{condition[1]}`: edit that line by hand"
-        count = self._readings[self._files.identity(span.file)]
+        count = self._include_counts[self._files.identity(span.file)]
         if count > 1:
             included = span.origin.included_from
             here = "" if included is None else f", here by {self.position(included)}"
@@ -95,16 +95,20 @@ class Layout:
     def is_editable(self, entry: Entry) -> bool:
         """Tell whether an entry's first and last line are both editable, and in the same file."""
         has_one_file = entry.line.span.origin is entry.last_line.span.origin
-        return has_one_file and not self.source_of(entry.line) and not self.source_of(entry.last_line)
+        return (
+            has_one_file
+            and not self.why_not_editable(entry.line)
+            and not self.why_not_editable(entry.last_line)
+        )
 
-    def require_line(self, line: LogicalLine) -> None:
-        if source := self.source_of(line):
-            raise EditError(f"{self.position(line.span)}: `{line.keyword}` {source}")
+    def require_editable_line(self, line: LogicalLine) -> None:
+        if reason := self.why_not_editable(line):
+            raise EditError(f"{self.position(line.span)}: `{line.keyword}` {reason}")
 
-    def require_whole(self, entry: Entry) -> None:
+    def require_editable_entry(self, entry: Entry) -> None:
         """Refuse an entry that cannot be removed or copied as one piece of text."""
-        self.require_line(entry.line)
-        self.require_line(entry.last_line)
+        self.require_editable_line(entry.line)
+        self.require_editable_line(entry.last_line)
         where = f"{self.position(entry.line.span)}: `{entry.keyword}`"
         if not self.is_editable(entry):
             raise EditError(f"{where} ends in another file: edit it by hand")
@@ -138,7 +142,7 @@ class Layout:
     # Splices.
 
     def remove(self, entry: Entry) -> Splice:
-        self.require_whole(entry)
+        self.require_editable_entry(entry)
         return self.document(entry.file).remove(entry)
 
     def insert_after(self, anchor: Entry, lines: Sequence[NewLine]) -> Splice:
@@ -150,7 +154,7 @@ class Layout:
 
     def insert_first(self, block: Entry, lines: Sequence[NewLine]) -> Splice:
         assert block.opening is not None
-        self.require_line(block.opening)
+        self.require_editable_line(block.opening)
         document = self.document(block.opening.span.file)
         return document.insert_after(block.opening, self._inner_indent(block, block.opening), lines)
 
@@ -158,14 +162,14 @@ class Layout:
         if block.parent is None:
             return self._append(block, lines)
         assert block.closing is not None
-        if source := self.source_of(block.closing):
-            raise EditError(f"{self.position(block.closing.span)}: this `{block.keyword}` {source}")
+        if reason := self.why_not_editable(block.closing):
+            raise EditError(f"{self.position(block.closing.span)}: this `{block.keyword}` {reason}")
         document = self.document(block.closing.span.file)
         return document.insert_before(block.closing, self._inner_indent(block, block.closing), lines)
 
     def _append(self, top: Entry, lines: Sequence[NewLine]) -> Splice:
         if self._files.is_rendered(top.file):
-            where = self._files.place(top.line.span).file
+            where = self._files.original_span(top.line.span).file
             raise EditError(f"{where}: the main file comes from this template: edit it or its values")
         if top.children and top.children[-1].is_block and top.children[-1].closing is None:
             raise self._wrong_braces(top.children[-1])

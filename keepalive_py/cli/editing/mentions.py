@@ -75,16 +75,16 @@ class Renaming(NamedTuple):
 
     def leaves_address(self, text: str) -> bool:
         """Tell whether the text would still name the old address after `applied`, although it has changed."""
-        is_kept = self.address is not None and self.address in self.addresses
-        return not is_kept and self.mentions_address(self._rest(text))
+        is_same_address = self.address is not None and self.address in self.addresses
+        return not is_same_address and self.mentions_address(self._unreplaced_text(text))
 
     def leaves_port(self, text: str) -> bool:
         """Tell whether the text would still have the old port after `applied`, although it has changed."""
         # The port as a whole number, and not as a part of a dotted address.
         number = rf"(?<!\d)(?<!\d\.){self.old_port}(?!\d|\.\d)"
-        return self.changes_port and re.search(number, self._rest(text)) is not None
+        return self.changes_port and re.search(number, self._unreplaced_text(text)) is not None
 
-    def _rest(self, text: str) -> str:
+    def _unreplaced_text(self, text: str) -> str:
         """Return the text without the parts that `applied` would replace."""
         for start, end, _ in reversed(list(self._replacements(text))):
             text = f"{text[:start]} {text[end:]}"

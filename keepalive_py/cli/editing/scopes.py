@@ -111,8 +111,8 @@ def _has_comment(layout: Layout, block: Entry) -> bool:
 def declaration(grammar: Grammar, name: str) -> Keyword:
     keyword = grammar.find(name)
     if keyword is None:
-        meant = nearest(name, grammar.current_names)
-        hint = f"did you mean `{meant}`?" if meant else f"see `keepalive-ctl config keyword {name}`"
+        suggestion = nearest(name, grammar.current_names)
+        hint = f"did you mean `{suggestion}`?" if suggestion else f"see `keepalive-ctl config keyword {name}`"
         raise EditError(f"`{name}` is not a keyword of {grammar.title}: {hint}")
     return keyword
 
@@ -160,7 +160,7 @@ def _protocol(entry: Entry) -> Protocol | None:
     return next((Protocol[word] for word in reversed(words) if word in Protocol.__members__), None)
 
 
-def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
+def _service_entries(top: Entry) -> Iterator[tuple[Entry, Service]]:
     """Yield each `virtual_server` block with its parsed head, unless that is invalid."""
     for entry in top.named("virtual_server"):
         head = _value(ServiceHead(), entry)
@@ -184,12 +184,12 @@ def all_services(layout: Layout) -> list[ServiceBlock]:
     grammar = inner_grammar(top_grammar(), "virtual_server")
     blocks = [
         _ServiceParts(head, _protocol(entry), Scope(grammar, top, main=[entry], side=[]))
-        for entry, head in _headed(layout.main)
+        for entry, head in _service_entries(layout.main)
     ]
     by_head: dict[Service, list[_ServiceParts]] = {}
     for block in blocks:
         by_head.setdefault(block.head, []).append(block)
-    for entry, head in _headed(layout.side):
+    for entry, head in _service_entries(layout.side):
         protocol = _protocol(entry)
         extended = [block.scope for block in by_head.get(head, ()) if protocol in (None, block.protocol)]
         for scope in extended:
@@ -239,7 +239,7 @@ def _family(scope: Scope) -> Family:
     return Family.INET
 
 
-def choose(
+def prepare_for_edit(
     layout: Layout, services: Sequence[ServiceBlock], chosen: list[ServiceBlock]
 ) -> list[ServiceBlock]:
     """Prepare the `chosen` services for an edit, and return them.
@@ -247,16 +247,16 @@ def choose(
     This checks their braces, and moves side entries that also extend another service to `shared`.
     """
     ids = set(map(id, chosen))
-    of_others: set[Entry] = set()
+    used_by_others: set[Entry] = set()
     for service in services:
         if id(service) not in ids:
-            of_others.update(service.scope.side)
+            used_by_others.update(service.scope.side)
     for service in chosen:
         scope = service.scope
         for entry in (*scope.main, *scope.side):
             layout.require_braces(entry, top_grammar())
-        scope.shared = [entry for entry in scope.side if entry in of_others]
-        scope.side = [entry for entry in scope.side if entry not in of_others]
+        scope.shared = [entry for entry in scope.side if entry in used_by_others]
+        scope.side = [entry for entry in scope.side if entry not in used_by_others]
     return chosen
 
 
@@ -265,20 +265,24 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
     services = all_services(layout)
     if name is None:
         assert server is not None
-        return choose(layout, services, [service for service in services if find_servers([service], server)])
+        return prepare_for_edit(
+            layout, services, [service for service in services if find_servers([service], server)]
+        )
     chosen = [service for service in services if is_service(service.vs, name)]
     if not chosen:
-        require_no_member(layout, name)
+        refuse_group_member(layout, name)
         known = [service.vs.name or str(service.vs.endpoint or vs_name(service.vs)) for service in services]
-        meant = nearest(name, known)
+        suggestion = nearest(name, known)
         hint = (
-            f"did you mean `{meant}`?" if meant else "`keepalive-ctl config check` shows lines that are lost"
+            f"did you mean `{suggestion}`?"
+            if suggestion
+            else "`keepalive-ctl config check` shows lines that are lost"
         )
         raise UnknownTarget(f"{layout.main.file} has no virtual server `{name}`: {hint}")
-    return choose(layout, services, chosen)
+    return prepare_for_edit(layout, services, chosen)
 
 
-def require_no_member(layout: Layout, name: str) -> None:
+def refuse_group_member(layout: Layout, name: str) -> None:
     """Raise EditError if `name` is one address of a virtual server group.
 
     The group's service has one block for all members, so an edit would change the other members too.
@@ -312,19 +316,21 @@ def servers_in(
                 continue
             if endpoint.port == 0 and service.head.endpoint is not None:
                 endpoint = Endpoint(endpoint.address, service.head.endpoint.port)
-            if is_server(service.vs, endpoint, name) or _is_named_as_in_table(entry, endpoint, service, name):
+            if is_server(service.vs, endpoint, name) or _is_named_by_service_port(
+                entry, endpoint, service, name
+            ):
                 yield entry, endpoint
 
 
-def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock, name: str) -> bool:
+def _is_named_by_service_port(entry: Entry, written: Endpoint, service: ServiceBlock, name: str) -> bool:
     """Tell whether `name` selects a DR or TUN server by the port of its service.
 
     These methods cannot change the port, so the API shows such a server with that port.
 
     The method is the server's own, or else the last one above it, or else the last one of its service.
     """
-    own = service.head.endpoint
-    if own is None or not is_server(service.vs, Endpoint(written.address, own.port), name):
+    virtual = service.head.endpoint
+    if virtual is None or not is_server(service.vs, Endpoint(written.address, virtual.port), name):
         return False
     assert entry.parent is not None
     above = takewhile(lambda sibling: sibling is not entry, entry.parent.children)

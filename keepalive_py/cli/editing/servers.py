@@ -23,8 +23,8 @@ from keepalive_py.cli.editing.scopes import (
     ServerBlock,
     ServiceBlock,
     all_services,
-    choose,
     find_servers,
+    prepare_for_edit,
     require_server_name,
     select_services,
     servers_in,
@@ -50,22 +50,22 @@ def add_server(node: Node, server: str, service: str | None, like: str | None, s
         require_server_name(name)
     layout = node.layout
     if like:
-        additions = _like(layout, server, service, like)
+        additions = _plan_copies(layout, server, service, like)
     elif service:
-        additions = [_plain(layout, server, service)]
+        additions = [_plan_empty_server(layout, server, service)]
     else:
         raise EditError("name the service of the new server, or a server that it is like")
     splices: list[Splice] = []
     added = set()
     for block, endpoint, original in additions:
-        if present := _present(block, endpoint):
-            require_settings(layout, present.scope, settings)
+        if existing := _existing_server(block, endpoint):
+            require_settings(layout, existing.scope, settings)
             continue
         added.add((block.key, endpoint))
         if original:
-            splices += _copies(layout, original, endpoint, settings)
+            splices += _insert_copies(layout, original, endpoint, settings)
         else:
-            splices.append(_empty(layout, block, endpoint))
+            splices.append(_insert_empty(layout, block, endpoint))
     node.apply(splices)
     if not added:
         return
@@ -73,14 +73,14 @@ def add_server(node: Node, server: str, service: str | None, like: str | None, s
     for path, value in settings.items():
         layout = node.layout  # each change of the text needs a new layout
         services = all_services(layout)
-        chosen = choose(layout, services, [block for block in services if block.key in keys])
+        chosen = prepare_for_edit(layout, services, [block for block in services if block.key in keys])
         scopes = [
             new.scope for new in find_servers(chosen, server) if (new.service.key, new.endpoint) in added
         ]
         node.apply(set_in(layout, scopes, path, value))
 
 
-def _present(service: ServiceBlock, endpoint: Endpoint) -> ServerBlock | None:
+def _existing_server(service: ServiceBlock, endpoint: Endpoint) -> ServerBlock | None:
     """Return the service's server with this endpoint, or None.
 
     If the service is in the main file, a `real_server` in the side file can only extend a server of the main
@@ -100,7 +100,7 @@ def _endpoint(server: str, default_port: int) -> Endpoint:
     return Endpoint(wanted.address, wanted.port or default_port)
 
 
-def _plain(layout: Layout, server: str, service: str) -> Addition:
+def _plan_empty_server(layout: Layout, server: str, service: str) -> Addition:
     """Return the addition of an empty server to the one service that `service` selects."""
     blocks = select_services(layout, service)
     if len({block.key for block in blocks}) > 1:
@@ -110,22 +110,22 @@ def _plain(layout: Layout, server: str, service: str) -> Addition:
     endpoint = _endpoint(server, 0 if virtual is None else virtual.port)
     # The service may be written in several blocks. Use the one that has the server already, or else the last.
     for block in blocks:
-        if _present(block, endpoint):
+        if _existing_server(block, endpoint):
             return Addition(block, endpoint)
     return Addition(blocks[-1], endpoint)
 
 
-def _like(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
+def _plan_copies(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
     """Return an addition for each service in which `like` selects a server to copy."""
     originals = find_servers(select_services(layout, service, server=like), like)
     # A deployment may add a server like an old one, remove the old one, and then be run again. That is no
     # error as long as the new server exists.
     if not originals:
-        present = find_servers(select_services(layout, service, server=server), server)
-        if not present:
+        existing = find_servers(select_services(layout, service, server=server), server)
+        if not existing:
             within = "" if service is None else f" in `{service}`"
             raise UnknownTarget(f"{layout.main.file} has no real server {like}{within} to copy")
-        return [Addition(block.service, block.endpoint) for block in present]
+        return [Addition(block.service, block.endpoint) for block in existing]
     # If the request is repeated, `like` may also select the copy, which can have the same address.
     originals = [block for block in originals if block.endpoint != _endpoint(server, 0)] or originals
     if parse_name(server).port and len({block.endpoint.port for block in originals}) > 1:
@@ -133,7 +133,7 @@ def _like(layout: Layout, server: str, service: str | None, like: str) -> list[A
     return [Addition(block.service, _endpoint(server, block.endpoint.port), block) for block in originals]
 
 
-def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
+def _insert_empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
     """Insert an empty server after the last one, also if that is in an included file."""
     block = service.scope.first
     lines = nested(f"real_server {ServerHead().write(endpoint)}", [])
@@ -143,7 +143,7 @@ def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
     return layout.insert_last(block, lines)
 
 
-def _copies(
+def _insert_copies(
     layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings
 ) -> Iterator[Splice]:
     """Yield the splices that copy a server's parts in the main file and in the side file.
@@ -158,7 +158,7 @@ def _copies(
     if not in_side:
         entries += [*scope.side, *scope.shared]
     for entry in entries:
-        lines = [NewLine(_copy(layout, entry, original.endpoint, endpoint, overridden))]
+        lines = [NewLine(_text_of_copy(layout, entry, original.endpoint, endpoint, overridden))]
         # A copy in the shared block would reach the other services too, so use this service's own block.
         if entry in scope.shared:
             yield service.scope.add_to_side(layout, lines)
@@ -166,7 +166,7 @@ def _copies(
             yield layout.insert_after(entry, lines)
 
 
-def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
+def _text_of_copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
     """Return the text of a server's copy, with the new address and port wherever the original has its own.
 
     Otherwise the copy's checks would still go to the original.
@@ -175,7 +175,7 @@ def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden
     ports = {}
     for inner in entry.descendants():
         has_old_port = inner.keyword == "connect_port" and inner.line.text(1) == str(old.port)
-        if has_old_port and old.port != new.port and not _asks_another_host(inner, old):
+        if has_old_port and old.port != new.port and not _checks_another_host(inner, old):
             ports[inner] = str(new.port)
     # The original's head may leave the port out. The copy does the same unless its port differs.
     has_port = len(entry.line.texts) > 2 or old.port != new.port
@@ -184,11 +184,11 @@ def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden
     return copy_of(layout, entry, head, ports, renaming, overridden)
 
 
-def _asks_another_host(port: Entry, server: Endpoint) -> bool:
+def _checks_another_host(port: Entry, server: Endpoint) -> bool:
     """Tell whether the check with this `connect_port` has a `connect_ip` that is not the server's."""
     assert port.parent is not None
-    own = Renaming({server.address}, address=None, old_port=0, new_port=0)
-    return any(not own.mentions_address(target.line.raw) for target in port.parent.named("connect_ip"))
+    matcher = Renaming({server.address}, address=None, old_port=0, new_port=0)
+    return any(not matcher.mentions_address(target.line.raw) for target in port.parent.named("connect_ip"))
 
 
 def remove_server(node: Node, server: str, service: str | None) -> None:
@@ -200,11 +200,13 @@ def remove_server(node: Node, server: str, service: str | None) -> None:
         outer = block.service.scope
         splices += map(layout.remove, block.scope.main)
         splices += [outer.remove_from_side(layout, entry) for entry in block.scope.side]
-        splices += map(layout.remove, _unused(layout, block, servers))
+        splices += map(layout.remove, _removable_shared_entries(layout, block, servers))
     node.apply(splices)
 
 
-def _unused(layout: Layout, removed: ServerBlock, all_removed: Sequence[ServerBlock]) -> list[Entry]:
+def _removable_shared_entries(
+    layout: Layout, removed: ServerBlock, all_removed: Sequence[ServerBlock]
+) -> list[Entry]:
     """Return the entries of a removed server in a shared side block, if they can be removed too.
 
     They stay if a service that is not being edited still has that server.
@@ -214,6 +216,6 @@ def _unused(layout: Layout, removed: ServerBlock, all_removed: Sequence[ServerBl
     edited = {server.service.key for server in all_removed}
     for service in all_services(layout):
         shares_block = service.head == removed.service.head and service.key not in edited
-        if shares_block and _present(service, removed.endpoint):
+        if shares_block and _existing_server(service, removed.endpoint):
             return []
     return removed.scope.shared

@@ -21,9 +21,9 @@ from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.cli.editing.scopes import (
     ServiceBlock,
     all_services,
-    choose,
     find_servers,
-    require_no_member,
+    prepare_for_edit,
+    refuse_group_member,
     select_services,
 )
 from keepalive_py.cli.editing.servers import add_server, remove_server
@@ -51,28 +51,28 @@ def add_service(
     If the service exists, nothing changes. It must then have these settings and servers, or the edit is
     refused.
     """
-    head, protocol = _head_of(service)
+    head, protocol = _parse_head(service)
     layout = node.layout
     if "protocol" in settings:
         raise EditError("give the protocol with the address, as in `UDP 192.0.2.10:53`")
-    original = _original(layout, head, protocol, like) if like else None
+    original = _find_original(layout, head, protocol, like) if like else None
     if head.fwmark is not None:
         protocol = None
     elif protocol is None:
         protocol = Protocol.TCP if original is None else original.vs.protocol
-    if present := _find(layout, head, protocol):
-        require_settings(layout, present[0].scope, settings)
+    if existing := _find(layout, head, protocol):
+        require_settings(layout, existing[0].scope, settings)
         for server in servers:
-            if not find_servers(present, server):
-                where = layout.position(present[0].scope.first.line.span)
+            if not find_servers(existing, server):
+                where = layout.position(existing[0].scope.first.line.span)
                 raise EditError(f"{where}: {service} exists without {server}: add that server instead")
         return
     if head.group is None:
-        require_no_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
+        refuse_group_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
     if original:
-        node.apply(list(_copies(layout, original, head, protocol, settings)))
+        node.apply(list(_insert_copies(layout, original, head, protocol, settings)))
     else:
-        node.apply([_empty(layout, head, protocol)])
+        node.apply([_append_minimal(layout, head, protocol)])
     for path, value in settings.items():
         layout = node.layout
         node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
@@ -80,7 +80,7 @@ def add_service(
         _set_servers(node, _find(node.layout, head, protocol)[0], servers)
 
 
-def _head_of(service: str) -> tuple[Service, Protocol | None]:
+def _parse_head(service: str) -> tuple[Service, Protocol | None]:
     """Parse the name of a new service into its head and, if the name has one, its protocol."""
     name = parse_name(service)
     if name.address is not None and name.port is not None and name.port <= 0xFFFF and "%" not in service:
@@ -108,10 +108,12 @@ def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[Serv
     """Return the services with this head and protocol, prepared for an edit. None matches any protocol."""
     services = all_services(layout)
     same = [service for service in services if _matches(service, head, protocol)]
-    return choose(layout, services, same)
+    return prepare_for_edit(layout, services, same)
 
 
-def _original(layout: Layout, head: Service, protocol: Protocol | None, like: str) -> ServiceBlock | None:
+def _find_original(
+    layout: Layout, head: Service, protocol: Protocol | None, like: str
+) -> ServiceBlock | None:
     """Return the service that `like` selects.
 
     Return None if it no longer exists but the copy does, so that a repeated request still succeeds.
@@ -130,7 +132,7 @@ def _original(layout: Layout, head: Service, protocol: Protocol | None, like: st
     return (others or selected)[0]
 
 
-def _empty(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
+def _append_minimal(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
     """Append a minimal service to the main file, so that all blocks that it can refer to are above it."""
     lines = list(REQUIRED_LINES)
     if protocol is not None:
@@ -138,7 +140,7 @@ def _empty(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
     return layout.insert_last(layout.main, nested(f"virtual_server {ServiceHead().write(head)}", lines))
 
 
-def _copies(
+def _insert_copies(
     layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None, settings: Settings
 ) -> Iterator[Splice]:
     """Yield a copy of each part of the original, in the main file and in the side file."""
@@ -149,21 +151,21 @@ def _copies(
     overridden = overridden_by(layout, scope, settings)
     has_other_protocol = protocol not in (None, original.vs.protocol)
     for entry in (*scope.main, *scope.side, *scope.shared):
-        lines = entry.named("protocol")
-        extends = bool(scope.main) and entry not in scope.main
-        if extends and head == original.head and not lines:
+        protocol_lines = entry.named("protocol")
+        extends_main_block = bool(scope.main) and entry not in scope.main
+        if extends_main_block and head == original.head and not protocol_lines:
             continue  # without a `protocol` line, it also extends a copy with the same head
         values = {}
         if protocol is not None and has_other_protocol:
-            if not all(map(layout.is_editable, lines)) or not (lines or extends):
+            if not all(map(layout.is_editable, protocol_lines)) or not (protocol_lines or extends_main_block):
                 where = layout.position(entry.line.span)
                 raise EditError(f"{where}: a copy with another protocol needs a plain `protocol` line here")
-            values = dict.fromkeys(lines, protocol.name)
+            values = dict.fromkeys(protocol_lines, protocol.name)
         text = copy_of(layout, entry, ServiceHead().write(head), values, renaming, overridden)
         yield layout.insert_after(entry, [NewLine(text)])
 
 
-class _AddressesOf:
+class _GroupAddresses:
     """The addresses of a group's members."""
 
     def __init__(self, group: VirtualServerGroup) -> None:
@@ -184,7 +186,7 @@ def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
         return Renaming({old.endpoint.address}, address, old.endpoint.port, port)
     group = layout.config.groups.get(old.group or "")
     if group is not None and old != new:
-        return Renaming(_AddressesOf(group), address=None, old_port=0, new_port=0)
+        return Renaming(_GroupAddresses(group), address=None, old_port=0, new_port=0)
     return Renaming((), address=None, old_port=old.fwmark or 0, new_port=new.fwmark or 0)
 
 

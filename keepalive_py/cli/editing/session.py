@@ -50,26 +50,26 @@ class _Validation(NamedTuple):
 class Node:
     """The files as one node reads them.
 
-    `before` is the parsed result from when they were last read or saved.
+    `original` is the parsed result from when they were last read or saved.
     """
 
     def __init__(self, options: Options, storage: Storage, extensions_in_main: bool) -> None:
         self._options = options
         self.files = NodeFiles(options, storage)
-        self.before = self.load()
+        self.original = self.load()
         # If the main file has a keyword that keepalived does not know, more such keywords may go there.
-        has_extensions = any(diagnostic.code == "own-keyword" for diagnostic in self.before.diagnostics)
+        has_extensions = any(diagnostic.code == "own-keyword" for diagnostic in self.original.diagnostics)
         self._extensions_in_main = extensions_in_main or has_extensions
         self._layout: Layout | None = None
-        self._layout_of: dict[str, Content] = {}  # the contents from which `_layout` was built
+        self._layout_contents: dict[str, Content] = {}  # the contents from which `_layout` was built
 
     @property
     def named_ids(self) -> frozenset[str]:
-        return self.before.named_ids
+        return self.original.named_ids
 
     def reads(self, path: str) -> bool:
         """Tell whether the file with this real path is one of this node's."""
-        return path in map(self.files.identity, (*self.before.files, self.files.side))
+        return path in map(self.files.identity, (*self.original.files, self.files.side))
 
     def load(self) -> build.Loaded:
         files = self.files
@@ -85,7 +85,7 @@ class Node:
 
         After a missing brace, for example, it reads all later blocks as a part of the open one.
         """
-        for diagnostic in self.before.diagnostics:
+        for diagnostic in self.original.diagnostics:
             if diagnostic.code in ("missing-brace", "unfinished-block"):
                 text = render_text(diagnostic, SourceLines(self.files))
                 raise EditError(f"correct the braces before an edit:\n{text}")
@@ -94,10 +94,12 @@ class Node:
                 raise EditError(f"a part of the file cannot be read, so correct this before an edit:\n{text}")
         storage = self.files.storage
         contents = {**storage.original, **storage.edited}
-        if self._layout is None or contents != self._layout_of:
-            assert self.before.config is not None
-            self._layout = Layout(self.files, self.before.config, extensions_in_main=self._extensions_in_main)
-            self._layout_of = {**storage.original, **storage.edited}
+        if self._layout is None or contents != self._layout_contents:
+            assert self.original.config is not None
+            self._layout = Layout(
+                self.files, self.original.config, extensions_in_main=self._extensions_in_main
+            )
+            self._layout_contents = {**storage.original, **storage.edited}
         return self._layout
 
     def _hides_blocks(self, diagnostic: Diagnostic) -> bool:
@@ -128,14 +130,14 @@ class Session:
     def __init__(self, options: Options, *, extensions_in_main: bool = False) -> None:
         self._storage = Storage()
         nodes = select_nodes(options, lambda node: Node(node, self._storage, extensions_in_main), every=True)
-        own = nodes.get(node_of(options))
+        this_node = nodes.get(node_of(options))
         # On a node itself, ignore the other nodes whose files cannot be read: this host need not have them.
-        if own is not None and own.before.config is not None:
-            nodes = {name: node for name, node in nodes.items() if node.before.config is not None}
+        if this_node is not None and this_node.original.config is not None:
+            nodes = {name: node for name, node in nodes.items() if node.original.config is not None}
         self._nodes = nodes
         self._files = next(iter(self._nodes.values())).files
         self._validated: _Validation | None = None  # the cache of `_validate`
-        unusable = {name: node.before for name, node in self._nodes.items() if node.before.config is None}
+        unusable = {name: node.original for name, node in self._nodes.items() if node.original.config is None}
         if unusable:
             raise ConfigError(self._render(errors_of(unusable)))
 
@@ -151,7 +153,7 @@ class Session:
         before = dict(self._storage.edited)
         try:
             results = self._apply_separately(operation)
-            self._require_wanted_by_all(results)
+            self._refuse_edit_of_shared_file(results)
             combined = {path: text for result in results.values() for path, text in result.items()}
             nodes_agree = all(result.items() <= combined.items() for result in results.values())
             if nodes_agree:
@@ -160,7 +162,7 @@ class Session:
                 for name in results:
                     operation(self._nodes[name])
                 for name, result in results.items():
-                    self._require_own_effect(name, {**before, **result})
+                    self._refuse_side_effects(name, {**before, **result})
         except BaseException:
             self._storage.edited = before
             raise
@@ -190,7 +192,7 @@ class Session:
             raise missing[0]
         return results
 
-    def _require_wanted_by_all(self, results: Mapping[str, FileContents]) -> None:
+    def _refuse_edit_of_shared_file(self, results: Mapping[str, FileContents]) -> None:
         """Refuse to change a file for one node if another node reads that file but needs no change in it."""
         for name, result in results.items():
             for path, text in result.items():
@@ -207,11 +209,11 @@ class Session:
                         "else: edit it by hand, for all of them"
                     )
 
-    def _require_own_effect(self, name: str, own_texts: FileContents) -> None:
+    def _refuse_side_effects(self, name: str, texts_if_alone: FileContents) -> None:
         """Refuse if the changes for the other nodes give this node more than it would get alone."""
         node = self._nodes[name]
         all_texts = self._storage.edited
-        self._storage.edited = own_texts
+        self._storage.edited = texts_if_alone
         wanted = node.load().config
         self._storage.edited = all_texts
         result = node.load().config
@@ -224,7 +226,7 @@ class Session:
     def diff(self) -> str:
         storage = self._storage
         old = {path: content for path, content in storage.original.items() if isinstance(content, bytes)}
-        return unified_diff(self._texts(old), self._texts({**old, **self._contents()}))
+        return unified_diff(self._texts(old), self._texts({**old, **self._files_to_write()}))
 
     def _texts(self, contents: FileContents) -> dict[str, str]:
         names = self._storage.names
@@ -234,7 +236,7 @@ class Session:
         """Validate the result, and return what it changes. Raises EditError."""
         pairs = {}
         for name, after in self._validate().items():
-            before = self._nodes[name].before
+            before = self._nodes[name].original
             assert before.config is not None
             assert after.config is not None
             pairs[name] = before.config, after.config
@@ -242,17 +244,17 @@ class Session:
 
     def save(self) -> tuple[str, ...]:
         """Validate the result, replace the files that differ, and return their names. Raises EditError."""
-        contents = self._contents()
+        contents = self._files_to_write()
         if not contents:
             return ()
         results = self._validate()
         main = self._files.main if self._files.rendered is None else self._files.rendered.files[0]
         self._storage.save(contents, main)
         for name, node in self._nodes.items():
-            node.before = results[name]
+            node.original = results[name]
         return tuple(self._storage.names[path] for path in contents)
 
-    def _contents(self) -> FileContents:
+    def _files_to_write(self) -> FileContents:
         """Return the files to write, in the order of writing.
 
         The side file must never extend a block that the main file lacks, even between two writes. So it comes
@@ -274,11 +276,11 @@ class Session:
         """Parse the edited texts for each node, and return the results. Raises EditError for new errors."""
         changed = self._storage.changed()
         if not changed:
-            return {name: node.before for name, node in self._nodes.items()}
+            return {name: node.original for name, node in self._nodes.items()}
         if self._validated is not None and self._validated.changed == changed:
             return self._validated.results
         results = {name: node.load() for name, node in self._nodes.items()}
-        by_node = {name: _new_errors(self._nodes[name].before, after) for name, after in results.items()}
+        by_node = {name: _new_errors(self._nodes[name].original, after) for name, after in results.items()}
         errors = list(merged(by_node))
         if errors:
             raise EditError(f"the result would be invalid, so no file has changed:\n{self._render(errors)}")
@@ -298,15 +300,15 @@ def _first_changed_line(old: Content, new: bytes) -> int:
 def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
     """Yield the errors that the edit has introduced.
 
-    These are the settings that would newly be ignored (losses), for which a reload is refused, and the new
+    These are the settings that would newly be ignored, for which a reload is refused, and the new
     errors of `keepalived -t`. An error with the same text as an old one is tolerated, because a copied block
     repeats the harmless errors of its original.
     """
     if after.config is None:
         yield from errors_of({"": after})
         return
-    losses = new_losses(before.diagnostics, after.diagnostics)
-    yield from losses
+    ignored_settings = new_losses(before.diagnostics, after.diagnostics)
+    yield from ignored_settings
     known = {(diagnostic.code, diagnostic.summary) for diagnostic in before.diagnostics}
     for diagnostic in new_diagnostics(before.diagnostics, after.diagnostics):
         if (

@@ -167,7 +167,7 @@ class NodeFiles:
     def is_rendered(self, path: str) -> bool:
         return self.rendered is not None and path == self.main
 
-    def place(self, span: Span) -> Span:
+    def original_span(self, span: Span) -> Span:
         return span if self.rendered is None else self.rendered.place(span)
 
     def text(self, path: str) -> str:

@@ -60,7 +60,7 @@ class Baseline:
         self._namespace = config.global_defs.net_namespace_ipvs
         self._has_ipvs = (thread_net() / "ip_vs").exists()  # Opening IPVS would load its module.
         # The nftables tables with our names that exist already. `restore` removes only those added later.
-        self._own_tables = self._read_own_tables()
+        self._initial_nft_tables = self._read_our_nft_tables()
         # keepalived's VRRP state as names with values, such as {"vrrp_script nginx": "GOOD"} (`vrrp_facts`).
         # Empty if keepalived runs no VRRP, and None if it does but has written no dump.
         self.facts: Facts | None = None
@@ -182,7 +182,7 @@ class Baseline:
         """
         if self._wanted:
             asyncio.run(self._restore_table())
-        added_tables = self._read_own_tables() - self._own_tables
+        added_tables = self._read_our_nft_tables() - self._initial_nft_tables
         if added_tables:
             nft_inventory.remove(added_tables, self._namespace)
 
@@ -194,7 +194,7 @@ class Baseline:
         if refusals:
             raise KeepaliveError(f"the kernel refuses `{refusals[0].step}`: restart keepalived")
 
-    def _read_own_tables(self) -> set[nft_inventory.OwnTable]:
+    def _read_our_nft_tables(self) -> set[nft_inventory.OwnTable]:
         """Return the nftables tables that have one of our names."""
         if not self._config.virtual_servers or nft_inventory.generation(self._namespace) is None:
             return set()

@@ -101,7 +101,7 @@ class Preparation:
         self._arguments = [*old_arguments, *unit_arguments, *extra]
         self.options = command_line.parse(self._arguments).options
 
-        self._enter_surroundings_of_old()
+        self._adopt_directory_and_environment()
         self.config = check_config(new, self._arguments, self.options, is_forced=self.is_forced)
         # Later options win, so this undoes the unit's --dont-release-ipvs, and the operator's can undo it.
         if self._would_lose_omega(unit_arguments):
@@ -114,7 +114,7 @@ class Preparation:
         self.control = paths(self.options, self.config.global_defs).control
 
         if our_unit is not None:
-            files = self._carry_over(Unit.read(old.unit), our_unit, [*program, *old_arguments], extra)
+            files = self._copy_unit_settings(Unit.read(old.unit), our_unit, [*program, *old_arguments], extra)
             self.units = UnitSwitch(old.unit, new.unit, files)
         elif old.unit:
             self.units = UnitSwitch(old.unit, replaced_unit(), {})
@@ -131,12 +131,14 @@ class Preparation:
     def _old_keeps_table(self) -> bool:
         return command_line.parse(self.old.words).options.keep_table
 
-    def _enter_surroundings_of_old(self) -> None:
+    def _adopt_directory_and_environment(self) -> None:
         os.chdir(self.old.directory)
         search_paths = [path for path in (self.environment.get("PATH"), os.environ.get("PATH")) if path]
         os.environ.update(self.environment, PATH=":".join(search_paths))
 
-    def _carry_over(self, old: Unit, ours: Unit, command: list[str], extra: Sequence[str]) -> dict[Path, str]:
+    def _copy_unit_settings(
+        self, old: Unit, ours: Unit, command: list[str], extra: Sequence[str]
+    ) -> dict[Path, str]:
         """Return the drop-ins and the environment file that give our unit the settings of keepalived's unit.
 
         Also store the notes about them that `differences` prints.
@@ -149,7 +151,7 @@ class Preparation:
         stays_killed = not is_restarted and bool(
             find_locations(all_scripts(self.config), addresses_keepalived)
         )
-        notes = _describe_carrying(old, variables, has_scripts=has_scripts, stays_killed=stays_killed)
+        notes = _describe_copied_settings(old, variables, has_scripts=has_scripts, stays_killed=stays_killed)
         self._unit_notes = list(notes)
         return carried_files(
             old, ours, command, extra, variables, has_scripts=has_scripts, stays_killed=stays_killed
@@ -157,8 +159,10 @@ class Preparation:
 
     def _variables_for_unit(self) -> dict[str, str]:
         """Return the variables of the old program that systemd does not give to every unit."""
-        usual = output_of("systemctl", "show-environment").splitlines()
-        variables = {key: value for key, value in self.environment.items() if f"{key}={value}" not in usual}
+        systemd_defaults = output_of("systemctl", "show-environment").splitlines()
+        variables = {
+            key: value for key, value in self.environment.items() if f"{key}={value}" not in systemd_defaults
+        }
         if self.control not in (None, control_name()):
             variables[CONTROL_VARIABLE] = str(self.control)  # ExecReload needs it.
         return variables
@@ -190,8 +194,8 @@ class Preparation:
                 yield f"Warning: {problem}"
         elif RELEASE_IPVS in self._arguments:
             yield f"stop: the services are removed and `omega` runs its scripts, because of {RELEASE_IPVS}"
-        for places in find_locations(all_scripts(self.config), self._needs_real_keepalived).values():
-            yield f"Warning: {places} needs keepalived's program, init script, journal or number of processes"
+        for where in find_locations(all_scripts(self.config), self._needs_real_keepalived).values():
+            yield f"Warning: {where} needs keepalived's program, init script, journal or number of processes"
         if baseline.facts is None:
             yield "Warning: keepalived writes no dump, so each tracked script has to succeed"
         for name in baseline.lost():
@@ -252,7 +256,7 @@ class Preparation:
         return (running or self.old).readers_of({fifo.path for fifo in fifos if fifo and fifo.script})
 
 
-def _describe_carrying(
+def _describe_copied_settings(
     old: Unit, variables: Mapping[str, str], *, has_scripts: bool, stays_killed: bool
 ) -> Iterator[str]:
     """Yield the operator's notes on what our unit takes from the unit `old`, and what it does not."""

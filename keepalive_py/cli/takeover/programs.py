@@ -37,7 +37,7 @@ START_TIMEOUT: Final = 120.0  # s
 POLL_INTERVAL: Final = 0.05  # s
 SYSTEMD_RUNS: Final = Path("/run/systemd/system")  # sd_booted(3)
 PID_FILES: Final = ("/run", "/run/keepalived")  # the directories that are searched for pid files
-ASIDE: Final = ".takeover"  # appended to the pid files and the unit file of the old program
+BACKUP_SUFFIX: Final = ".takeover"  # appended to the pid files and the unit file of the old program
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,18 +111,22 @@ class Running:
 
         Services that such a script has started are not included.
         """
-        own = self.processes()
+        daemon_pids = self.processes()
         if not fifos:
             return []
         readers = []
         for process in Path("/proc").glob("[0-9]*"):
             pid = int(process.name)
             with contextlib.suppress(OSError):  # the process has ended
-                if pid not in own and self._is_beside(process) and _uses_fifo(process, fifos, parents=own):
+                if (
+                    pid not in daemon_pids
+                    and self._shares_mounts_and_cgroup(process)
+                    and _uses_fifo(process, fifos, parents=daemon_pids)
+                ):
                     readers.append(pid)
         return readers
 
-    def _is_beside(self, process: Path) -> bool:
+    def _shares_mounts_and_cgroup(self, process: Path) -> bool:
         """Tell whether a process has the mount namespace and cgroup of this program. Raises OSError."""
         main = Path(f"/proc/{self.pid}")
         if not (process / "ns/mnt").samefile(main / "ns/mnt"):
@@ -140,9 +144,9 @@ class Running:
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel,
         ):
             variables = self.environment()
-            usual = variables["WATCHDOG_USEC"]
+            unit_timeout = variables["WATCHDOG_USEC"]
             address = variables["NOTIFY_SOCKET"]
-            text = f"WATCHDOG_USEC={usual if seconds is None else seconds * 1_000_000}\nWATCHDOG=1"
+            text = f"WATCHDOG_USEC={unit_timeout if seconds is None else seconds * 1_000_000}\nWATCHDOG=1"
             sender = (socket.SOL_SOCKET, socket.SCM_CREDENTIALS, CREDENTIALS.pack(self.pid, 0, 0))
             channel.sendmsg([text.encode()], [sender], 0, re.sub("^@", "\0", address))
 

@@ -19,7 +19,7 @@ from keepalive_py.cli.client import Client, NotAnswered
 from keepalive_py.cli.takeover.baseline import FORCE_HINT
 from keepalive_py.cli.takeover.preparation import Preparation
 from keepalive_py.cli.takeover.programs import (
-    ASIDE,
+    BACKUP_SUFFIX,
     KEEPALIVE_PY,
     Program,
     Running,
@@ -63,8 +63,8 @@ def replace(
         return
     # In the block below, a daemon that starts can tell that a takeover is under way, and systemd does not
     # react to the end of either program. `bridge` keeps the virtual addresses on this node.
-    units_held = plan.units.held() if plan.units else contextlib.nullcontext()
-    with announced_takeover(), uninterrupted(), units_held:
+    ignoring_exits = plan.units.ignoring_exits() if plan.units else contextlib.nullcontext()
+    with announced_takeover(), uninterrupted(), ignoring_exits:
         with bridge, contextlib.ExitStack() as undo:
             fifo_readers = plan.fifo_readers()
             pid_files = pause_old(plan, fifo_readers, bridge, undo)
@@ -173,7 +173,7 @@ def move_pid_files(old: Running, undo: contextlib.ExitStack) -> list[Path]:
     """
     moved = []
     for file in list(old.pid_files()):
-        aside = file.with_name(file.name + ASIDE)
+        aside = file.with_name(file.name + BACKUP_SUFFIX)
         file.rename(aside)
         undo.callback(aside.replace, file)
         moved.append(aside)

@@ -14,7 +14,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.cli.takeover.programs import ASIDE, KEEPALIVE_PY, KEEPALIVED_PROGRAM, run, wait_until
+from keepalive_py.cli.takeover.programs import (
+    BACKUP_SUFFIX,
+    KEEPALIVE_PY,
+    KEEPALIVED_PROGRAM,
+    run,
+    wait_until,
+)
 from keepalive_py.cli.takeover.unit_files import ENVIRONMENT, LOCAL_UNITS, SETTINGS, START, show
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.atomic_write import write_atomic, write_setting
@@ -27,10 +33,11 @@ RUNTIME_UNITS: Final = Path("/run/systemd/system")
 ALIASES: Final = Path("/usr/local/lib/systemd/system")
 CONTROL_GROUPS: Final = Path("/sys/fs/cgroup")
 PLACEHOLDER: Final = "keepalived-former.service"
-HOLDING_DROP_IN: Final = "zzz-takeover.conf"
-# A temporary drop-in for both units (see `held`). With it, a unit whose daemon is killed stays active:
-# systemd neither restarts it, nor cleans up, nor ends the other processes or the units that are bound to it.
-INERT: Final = """[Service]
+TEMPORARY_DROP_IN: Final = "zzz-takeover.conf"
+# A temporary drop-in for both units (see `ignoring_exits`). With it, a unit whose daemon is killed stays
+# active: systemd neither restarts it, nor cleans up, nor ends the other processes or the units that are bound
+# to it.
+IGNORE_EXIT: Final = """[Service]
 Restart=no
 SuccessExitStatus=SIGKILL
 RemainAfterExit=yes
@@ -57,8 +64,8 @@ def replaced_unit() -> str:
 class UnitSwitch:
     """Moves the daemon from the unit `old` to the unit `new`, in either direction.
 
-    Within `held`, call `prepare` and start the new unit. Then call `finish` if it has taken over, and
-    otherwise `stop_new`. All methods raise KeepaliveError and OSError."""
+    Within `ignoring_exits`, call `prepare` and start the new unit. Then call `finish` if it has taken over,
+    and otherwise `stop_new`. All methods raise KeepaliveError and OSError."""
 
     def __init__(self, old: str, new: str, files: Mapping[Path, str]) -> None:
         self.old = old
@@ -68,31 +75,31 @@ class UnitSwitch:
         self.is_enabled = _is_in_state(old, "enabled")
         # Running units that stop together with the old one.
         self.bound = [unit for unit in show(old, "BoundBy").split() if _is_in_state(unit, "active")]
-        self._is_back = new != KEEPALIVE_PY.unit
-        keepalived_unit = new if self._is_back else old
+        self._returns_to_keepalived = new != KEEPALIVE_PY.unit
+        keepalived_unit = new if self._returns_to_keepalived else old
         # The name of keepalived's unit, which ours gets as an alias. It is "" for an instance of a template,
         # because systemd gives such a name only to another instance.
         self.alias = "" if "@" in keepalived_unit else keepalived_unit
-        self._old_group = show(old, "ControlGroup")
+        self._old_cgroup = show(old, "ControlGroup")
 
     def processes(self) -> set[int]:
         """Return the processes of the old unit."""
         pids: set[int] = set()
-        for file in _process_lists(self._old_group).values():
+        for file in _process_lists(self._old_cgroup).values():
             pids.update(map(int, file.read_text().split()))
         return pids
 
     @contextlib.contextmanager
-    def held(self) -> Iterator[None]:
+    def ignoring_exits(self) -> Iterator[None]:
         """Keep systemd from reacting to the end of either program, by drop-ins that last for the block.
 
         They take effect with the reload in `prepare`. At the end, the units in `bound` are started, in case
         they have stopped with the old unit.
         """
-        for_new_unit = INERT if self._is_back else INERT + WITHOUT_HOOKS
+        for_new_unit = IGNORE_EXIT if self._returns_to_keepalived else IGNORE_EXIT + WITHOUT_HOOKS
         files = {
-            RUNTIME_UNITS / f"{self.old}.d" / HOLDING_DROP_IN: INERT + WITHOUT_RUNTIME_FILES,
-            RUNTIME_UNITS / f"{self.new}.d" / HOLDING_DROP_IN: for_new_unit,
+            RUNTIME_UNITS / f"{self.old}.d" / TEMPORARY_DROP_IN: IGNORE_EXIT + WITHOUT_RUNTIME_FILES,
+            RUNTIME_UNITS / f"{self.new}.d" / TEMPORARY_DROP_IN: for_new_unit,
         }
         try:
             for file, text in files.items():
@@ -110,27 +117,27 @@ class UnitSwitch:
         for file, text in self.files.items():
             undo.callback(_remove, file)
             _write(file, text)
-        if self._is_back and self._remove_alias():
+        if self._returns_to_keepalived and self._remove_alias():
             undo.callback(self._create_alias)
         _reload()
 
     def stop_new(self) -> None:
         """Stop the new unit after a failure. Processes that its scripts have started move to the old unit."""
-        _move_processes(show(self.new, "ControlGroup"), self._old_group)
+        _move_processes(show(self.new, "ControlGroup"), self._old_cgroup)
         _stop(self.new)
 
     def finish(self) -> None:
         """Retire the old unit, whose daemon was killed."""
         wait_until(lambda: show(self.old, "MainPID") == "0", f"the end of {self.old}")
-        _move_processes(self._old_group, show(self.new, "ControlGroup"))
+        _move_processes(self._old_cgroup, show(self.new, "ControlGroup"))
         if self.is_enabled:
             run("systemctl", "--no-reload", "enable", self.new)
             run("systemctl", "--no-reload", "disable", self.old)
-        if self.alias and not self._is_back:
+        if self.alias and not self._returns_to_keepalived:
             self._create_alias()
         else:
             _stop(self.old)
-        if self._is_back:
+        if self._returns_to_keepalived:
             for file in (START, SETTINGS, ENVIRONMENT):
                 _remove(file)
 
@@ -144,9 +151,9 @@ class UnitSwitch:
         link = self._directory_for_alias() / self.alias
         for path in {LOCAL_UNITS / self.alias, link}:
             if os.path.lexists(path):
-                path.rename(f"{path}{ASIDE}")
+                path.rename(f"{path}{BACKUP_SUFFIX}")
         placeholder = RUNTIME_UNITS / PLACEHOLDER
-        _write(placeholder, f"{INERT}ExecStart=/bin/false\n")
+        _write(placeholder, f"{IGNORE_EXIT}ExecStart=/bin/false\n")
         for target in (str(placeholder), show(KEEPALIVE_PY.unit, "FragmentPath")):
             link.unlink(missing_ok=True)
             link.symlink_to(target)
@@ -173,8 +180,8 @@ class UnitSwitch:
             if path.is_symlink() and path.readlink().name == KEEPALIVE_PY.unit:
                 path.unlink()
                 was_there = True
-            if os.path.lexists(f"{path}{ASIDE}") and not os.path.lexists(path):
-                os.rename(f"{path}{ASIDE}", path)
+            if os.path.lexists(f"{path}{BACKUP_SUFFIX}") and not os.path.lexists(path):
+                os.rename(f"{path}{BACKUP_SUFFIX}", path)
         return was_there
 
 

@@ -58,7 +58,7 @@ FILTER: Final = (
 )
 
 
-class Key(NamedTuple):
+class RouterKey(NamedTuple):
     interface: str
     ip_version: int
     virtual_router_id: int
@@ -95,24 +95,26 @@ class VrrpBridge:
         interfaces_of: dict[Address, set[str]] = {}
         for assigned in self._kernel.addresses():
             interfaces_of.setdefault(assigned.address, set()).add(links[assigned.ifindex])
-        self.masters: dict[Key, str] = {}  # the names of the instances
+        self.masters: dict[RouterKey, str] = {}  # the names of the instances
         self._longest_interval = 0.0  # s between two adverts of a master
-        self._addresses: list[Address] = []  # that the bridge puts on loopback
+        self._loopback_vips: list[Address] = []  # that the bridge puts on loopback
         self._configured: set[Address] = set()  # the addresses of all instances
         for instance in instances:
             addresses = [line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses)]
             self._configured.update(addresses)
-            held = [address for address in addresses if interfaces_of.get(address, set()) - {LOOPBACK}]
-            if held or instance.name in masters:
+            active = [address for address in addresses if interfaces_of.get(address, set()) - {LOOPBACK}]
+            if active or instance.name in masters:
                 version = 6 if instance.family is Family.INET6 else 4
-                key = Key(instance.interface, version, instance.virtual_router_id)
+                key = RouterKey(instance.interface, version, instance.virtual_router_id)
                 self.masters[key] = instance.name
                 self._longest_interval = max(self._longest_interval, instance.advert_interval)
-                self._addresses += [address for address in held if LOOPBACK not in interfaces_of[address]]
+                self._loopback_vips += [
+                    address for address in active if LOOPBACK not in interfaces_of[address]
+                ]
         # The virtual addresses on their real interfaces, as the old program has set them.
-        self._placed = self._find_placed()
-        self._was_disturbed = False  # `restore_addresses` has found one of them missing
-        self._repetitions: dict[Key, Repetition] = {}
+        self._original_vips = self._assigned_vips()
+        self._had_lost_address = False  # `restore_addresses` has found one of them missing
+        self._repetitions: dict[RouterKey, Repetition] = {}
         # While one of these sockets is open, a keepalive-py that starts begins as master of that instance.
         self._offers: list[socket.socket] = []
         self._lock = threading.Lock()  # guards `_repetitions` against the thread that repeats them
@@ -125,7 +127,7 @@ class VrrpBridge:
         Raises KeepaliveError if one is missing, because another node would become master during the takeover.
         """
         self.discard_received()  # frames that arrived before the socket had its filter
-        missing = self._wait(self.masters, self._longest_interval + MARGIN, self._remember)
+        missing = self._wait_for_adverts(self.masters, self._longest_interval + MARGIN, self._record_advert)
         if missing:
             names = ", ".join(self.masters[key] for key in missing)
             raise KeepaliveError(
@@ -147,23 +149,25 @@ class VrrpBridge:
     def wait_replaced(self) -> None:
         """Wait until the new program is master everywhere. Raises KeepaliveError."""
         # A backup becomes master after less than four intervals.
-        missing = self._wait(self._repetitions, 4 * self._longest_interval + 10 * MARGIN, self._forget)
+        missing = self._wait_for_adverts(
+            self._repetitions, 4 * self._longest_interval + 10 * MARGIN, self._stop_repeating
+        )
         if missing:
             names = ", ".join(self.masters[key] for key in missing)
             raise KeepaliveError(f"the new program did not become master of {names}")
-        wanted = {placed.address for placed in self._placed}
+        wanted = {vip.address for vip in self._original_vips}
         wait_until(
-            lambda: wanted <= {placed.address for placed in self._find_placed()},
+            lambda: wanted <= {vip.address for vip in self._assigned_vips()},
             "the virtual addresses",
             5 * MARGIN,
         )
 
     def restore_addresses(self) -> None:
         """Put the addresses back as the old program has left them."""
-        placed = self._find_placed()
-        missing = self._placed - placed
-        self._was_disturbed = bool(missing)
-        removals = placed - self._placed
+        current = self._assigned_vips()
+        missing = self._original_vips - current
+        self._had_lost_address = bool(missing)
+        removals = current - self._original_vips
         # An `AddressChange` with a mark is an addition, and Mark(0) adds a plain address.
         additions = [change._replace(mark=Mark(0)) for change in missing]
         self._kernel.change_addresses([*removals, *additions])
@@ -173,10 +177,10 @@ class VrrpBridge:
 
         keepalived begins an election when it finds that one of its addresses was removed.
         """
-        if self._was_disturbed:
+        if self._had_lost_address:
             time.sleep(4 * self._longest_interval + MARGIN)
 
-    def _find_placed(self) -> set[AddressChange]:
+    def _assigned_vips(self) -> set[AddressChange]:
         """Return the virtual addresses outside of loopback, each as the change that would remove it."""
         return {
             AddressChange(assigned.address, assigned.ifindex, None, AddressOptions(length=assigned.length))
@@ -193,33 +197,36 @@ class VrrpBridge:
 
     def _change_loopback(self, *, adds: bool) -> None:
         mark = Mark(0) if adds else None
-        changes = [AddressChange(address, self._loopback, mark) for address in self._addresses]
+        changes = [AddressChange(address, self._loopback, mark) for address in self._loopback_vips]
         self._kernel.change_addresses(changes)
 
-    def _remember(self, key: Key, frame: bytes, advert: vrrp.Advert) -> None:
+    def _record_advert(self, key: RouterKey, frame: bytes, advert: vrrp.Advert) -> None:
         # VRRP version 2 gives the interval in seconds, and version 3 in centiseconds.
         seconds = float(advert.interval) if advert.version == 2 else advert.interval / 100
         self._repetitions[key] = Repetition(key.interface, frame, seconds / REPEATS_PER_INTERVAL)
 
-    def _forget(self, key: Key, _frame: bytes, _advert: vrrp.Advert) -> None:
+    def _stop_repeating(self, key: RouterKey, _frame: bytes, _advert: vrrp.Advert) -> None:
         with self._lock:
             self._repetitions.pop(key, None)
 
-    def _wait(
-        self, keys: Collection[Key], seconds: float, on_advert: Callable[[Key, bytes, vrrp.Advert], None]
-    ) -> set[Key]:
+    def _wait_for_adverts(
+        self,
+        keys: Collection[RouterKey],
+        seconds: float,
+        on_advert: Callable[[RouterKey, bytes, vrrp.Advert], None],
+    ) -> set[RouterKey]:
         """Call `on_advert` for the first advertisement of each key, and return those without one."""
         missing = set(keys)
         deadline = time.monotonic() + seconds
         while missing and self._socket is not None:
-            left = deadline - time.monotonic()
-            if left <= 0:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 break
-            self._socket.settimeout(left)
+            self._socket.settimeout(remaining)
             with contextlib.suppress(TimeoutError, WireError):
                 frame, (interface, _protocol, direction, *_rest) = self._socket.recvfrom(MAX_FRAME)
                 version, advert = read_frame(frame)
-                key = Key(interface, version, advert.virtual_router_id)
+                key = RouterKey(interface, version, advert.virtual_router_id)
                 # Only this node's own advertisements count. Priority 0 means that a master resigns.
                 if direction == socket.PACKET_OUTGOING and advert.priority and key in missing:
                     on_advert(key, frame, advert)

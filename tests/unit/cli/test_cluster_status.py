@@ -10,7 +10,7 @@ from keepalive_py.cli.terminal import MESSAGE_WIDTH
 
 
 @pytest.mark.parametrize("is_terminal", [False, True])
-def test_long_remarks_are_wrapped_and_lose_no_word(capsys, monkeypatch, is_terminal):
+def test_long_notes_are_wrapped_and_lose_no_word(capsys, monkeypatch, is_terminal):
     failure = "lvs1: " + "a service has lost its quorum, " * 12 + "so see `keepalive-ctl why shop`"
     reply = {
         "node": "lvs1",

@@ -417,7 +417,7 @@ def test_a_command_reads_what_runs_whatever_the_files_say(daemon, tmp_path):
 
     def read(control=control):
         reading = read_running(Options(config_file=str(daemon.config)), control, daemon.status()["digest"])
-        return len(reading.loaded.config.virtual_servers), reading.files_differ, bool(reading.doubt)
+        return len(reading.loaded.config.virtual_servers), reading.files_differ, bool(reading.warning)
 
     assert read() == (3, False, False)
     included.write_text(service(1).replace("weight", "wieght"))

@@ -34,12 +34,12 @@ def test_an_optional_argument_must_be_attached() -> None:
     loose = parse(["-t", "/tmp/log"])
     assert loose.options.config_test
     assert loose.options.config_test_log is None
-    assert loose.remarks == ["Unexpected argument(s): /tmp/log"]
+    assert loose.warnings == ["Unexpected argument(s): /tmp/log"]
 
 
 def test_words_left_over_are_mentioned_and_options_after_them_still_count() -> None:
     line = parse(["one", "-n", "--", "-l"])
-    assert line.remarks == ["Unexpected argument(s): one -l"]
+    assert line.warnings == ["Unexpected argument(s): one -l"]
     assert line.options.foreground
     assert not line.options.log_console
 
@@ -76,7 +76,7 @@ def test_log_facilities(word: str, facility: str) -> None:
 @pytest.mark.parametrize("word", ["8", "local9", "kern", ""])
 def test_a_bad_facility_is_said_and_ignored(word: str) -> None:
     line = parse(["-S", word])
-    assert line.remarks == [f"Invalid log facility '{word}'"]
+    assert line.warnings == [f"Invalid log facility '{word}'"]
     assert line.options.log_facility == "daemon"
 
 
@@ -90,7 +90,7 @@ def test_umask_in_c_syntax(word: str, mask: int) -> None:
 @pytest.mark.parametrize("word", ["xyz", "0999", "01000", "-1"])
 def test_a_bad_umask_is_said_and_ignored(word: str) -> None:
     line = parse([f"--umask={word}"])
-    assert line.remarks == [f"Invalid --umask option {word}"]
+    assert line.warnings == [f"Invalid --umask option {word}"]
     assert line.options.umask is None
 
 
@@ -104,15 +104,15 @@ def test_the_first_action_ends_the_reading() -> None:
 
 def test_genhash_takes_the_rest_of_the_line() -> None:
     line = parse(["-T", "-S", "-s", "::1"])
-    assert (line.action, line.rest, line.remarks) == ("genhash", ("-S", "-s", "::1"), [])
+    assert (line.action, line.rest, line.warnings) == ("genhash", ("-S", "-s", "::1"), [])
     late = parse(["-n", "--genhash", "-h"])
     assert late.rest == ("-h",)
-    assert late.remarks == ["Warning -- `-T` not used as first option, previous options ignored"]
+    assert late.warnings == ["Warning -- `-T` not used as first option, previous options ignored"]
 
 
 def test_the_options_of_vrrp() -> None:
     result = parse(["-X", "-V", "-a", "-r/run/v.pid"])
-    assert result.remarks == []
+    assert result.warnings == []
     assert (result.options.keep_vips, result.options.vrrp_pid_file) == (True, "/run/v.pid")
     assert not parse(["--check"]).options.run_vrrp
     assert not parse(["-P"]).options.serve_checkers

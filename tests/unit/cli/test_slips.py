@@ -1,4 +1,4 @@
-"""No slip on the command line destroys or skips a file."""
+"""No typo on the command line destroys or skips a file."""
 
 import os
 import subprocess

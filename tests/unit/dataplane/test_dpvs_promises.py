@@ -12,7 +12,7 @@ from lab.dpvs_agent import DpvsAgent as Agent
 from strategies import loaded
 from until import until
 
-from keepalive_py.cli.config_test import fullnat_remarks
+from keepalive_py.cli.config_test import fullnat_notes
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.reasons import Reason, ReasonKind
@@ -260,7 +260,7 @@ def test_checks_from_local_addresses_are_refused_with_their_cause():
 
 def test_dpvs_needs_no_insertion_of_the_client_address():
     config = loaded(service()).config
-    assert [len(fullnat_remarks(config, name)) for name in ("ipvs", "dpvs")] == [1, 0]
+    assert [len(fullnat_notes(config, name)) for name in ("ipvs", "dpvs")] == [1, 0]
 
 
 @pytest.mark.parametrize(

@@ -156,7 +156,7 @@ def test_refusals(host, state, options, message):
         host.prepare(**options)
 
 
-def test_the_way_back_needs_the_real_keepalived(host, commands):
+def test_the_rollback_needs_the_real_keepalived(host, commands):
     commands.replies["--version"] = (0, "", "Keepalive_py v1")
     with pytest.raises(KeepaliveError, match="is a link to keepalive-py"):
         host.prepare(is_back=True)
@@ -180,7 +180,7 @@ def test_keepalived_may_ignore_only_lines_that_we_ignore_too(
     assert "no_such_keyword" in capsys.readouterr().out
 
 
-def test_the_way_back_under_systemd_uses_the_options_of_keepalived(host, commands, capsys):
+def test_the_rollback_under_systemd_uses_the_options_of_keepalived(host, commands, capsys):
     commands.replies[f"is-enabled {KEEPALIVE_PY.unit}"] = (0, "enabled\n", "")
     text = SERVICE.replace("10.0.0.1 80 {", "10.0.0.1 80 {\nTCP_CHECK {\nalpha\n}")
     assert list(host.prepare(text, unit=KEEPALIVE_PY.unit, is_back=True).differences()) == [

@@ -33,7 +33,7 @@ def host(monkeypatch, tmp_path):
     host.units.new = KEEPALIVE_PY.unit
     host.baseline.lost.return_value = []
     host.bridge.masters = {("eth0", 4, 7): "web"}
-    for context in (host.bridge, host.units.held.return_value):
+    for context in (host.bridge, host.units.ignoring_exits.return_value):
         context.__exit__.return_value = False
     replacements = {
         "Preparation": lambda *_, **__: host.plan,
@@ -56,23 +56,25 @@ def take_over(host, **options):
 def actions(host):
     questions = ("old.processes", "old.pid_files", "baseline.lost")
     names = [name for name, *_ in host.mock_calls]
-    return [name for name in names if name not in questions and not name.endswith(("__bool__", "held"))]
+    return [
+        name for name in names if name not in questions and not name.endswith(("__bool__", "ignoring_exits"))
+    ]
 
 
 PAUSE = [
-    "bridge.learn", "units.held().__enter__", "bridge.__enter__", "units.prepare", "old.set_watchdog",
-    "old.stop", "send", "bridge.discard_received", "baseline.read_table",
+    "bridge.learn", "units.ignoring_exits().__enter__", "bridge.__enter__", "units.prepare",
+    "old.set_watchdog", "old.stop", "send", "bridge.discard_received", "baseline.read_table",
 ]  # fmt: skip
 TRIAL = ["run", "bridge.wait_replaced", "baseline.compare"]
 UNDO = [
     "new.stop", "new.kill", "send", "units.stop_new", "baseline.restore", "bridge.restore_addresses", "send",
-    "bridge.wait_recovered", "old.set_watchdog", "bridge.__exit__", "units.held().__exit__",
+    "bridge.wait_recovered", "old.set_watchdog", "bridge.__exit__", "units.ignoring_exits().__exit__",
 ]  # fmt: skip
 
 
 def test_the_old_program_is_killed_only_after_the_new_one_has_proved_itself(host, tmp_path):
     take_over(host)
-    end = ["bridge.__exit__", "old.kill", "send", "units.finish", "units.held().__exit__"]
+    end = ["bridge.__exit__", "old.kill", "send", "units.finish", "units.ignoring_exits().__exit__"]
     assert actions(host) == PAUSE + TRIAL + end
     assert host.run.mock_calls == [call("systemctl", "start", KEEPALIVE_PY.unit)]
     assert host.send.mock_calls == [call([OLD_READER], signal.SIGSTOP), call([OLD_READER], signal.SIGKILL)]

@@ -43,7 +43,7 @@ def test_systemd_ignores_both_programs_only_while_they_are_held(host, commands):
     commands.properties[OLD, "BoundBy"] = "helper.service stopped.service"
     commands.replies["is-active helper.service"] = (0, "active\n", "")
     commands.replies["is-active stopped.service"] = (3, "inactive\n", "")
-    with UnitSwitch(OLD, NEW, {}).held():
+    with UnitSwitch(OLD, NEW, {}).ignoring_exits():
         old, new = ((host.runtime_units / f"{unit}.d/zzz-takeover.conf").read_text() for unit in (OLD, NEW))
     assert ("Restart=no" in old, "PIDFile=" in old, "ExecStartPre=" in old) == (True, True, False)
     assert ("Restart=no" in new, "PIDFile=" in new, "ExecStartPre=" in new) == (True, False, True)
@@ -51,8 +51,8 @@ def test_systemd_ignores_both_programs_only_while_they_are_held(host, commands):
     assert commands.history == ["daemon-reload", "--no-block start helper.service"]
 
 
-def test_keepalived_runs_its_hooks_on_the_way_back(host, commands):
-    with UnitSwitch(NEW, OLD, {}).held():
+def test_keepalived_runs_its_hooks_in_a_rollback(host, commands):
+    with UnitSwitch(NEW, OLD, {}).ignoring_exits():
         assert "ExecStartPre=" not in (host.runtime_units / f"{OLD}.d/zzz-takeover.conf").read_text()
     assert commands.history == ["daemon-reload"]
 
@@ -103,7 +103,7 @@ def test_an_instance_of_a_template_gets_no_alias(host, commands):
     assert list(host.local_units.iterdir()) == []
 
 
-def test_the_way_back_restores_the_operators_unit_and_removes_our_files(host, commands):
+def test_the_rollback_restores_the_operators_unit_and_removes_our_files(host, commands):
     (host.local_units / OLD).write_text("the operator's own")
     UnitSwitch(OLD, NEW, {}).finish()
     host.start.parent.mkdir()
@@ -118,7 +118,7 @@ def test_the_way_back_restores_the_operators_unit_and_removes_our_files(host, co
 
 
 @pytest.mark.parametrize("had_alias", [False, True])
-def test_a_failed_way_back_leaves_the_alias_as_it_was(host, had_alias):
+def test_a_failed_rollback_leaves_the_alias_as_it_was(host, had_alias):
     if had_alias:
         UnitSwitch(OLD, NEW, {}).finish()
     with contextlib.ExitStack() as undo:

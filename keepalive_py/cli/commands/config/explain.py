@@ -27,7 +27,7 @@ from keepalive_py.daemon.reload.loading import read, read_with_places
 from keepalive_py.daemon.status.selection import is_service
 
 # How the titles of blocks that define real servers begin.
-SERVER = ("real_server ", "backup_real_server ", "dns_pool ")
+SERVER_TITLES = ("real_server ", "backup_real_server ", "dns_pool ")
 
 
 def explain_arguments(parser: argparse.ArgumentParser) -> None:
@@ -57,12 +57,12 @@ def explain(args: argparse.Namespace) -> int:
     if not chosen:
         known = [name for vs in services for name in names(vs)]
         print_diagnostics(loaded.diagnostics, sys.stderr)  # they may explain why
-        return unknown("virtual server", args.service, known, [service_name(vs) for vs in services])
+        return report_unknown("virtual server", args.service, known, [service_name(vs) for vs in services])
     settings = [setting for vs in chosen for setting in explained(vs, written)]
     servers = list(dict.fromkeys(map(server_of, settings)))
     if args.server is not None and args.server not in servers:
         servers = [name for name in servers if name]
-        return unknown("real server", args.server, servers, servers)
+        return report_unknown("real server", args.server, servers, servers)
     settings = [setting for setting in settings if is_selected(setting, args)]
     if args.json:
         print_json([setting_as_json(setting, locate) for setting in settings])
@@ -71,11 +71,11 @@ def explain(args: argparse.Namespace) -> int:
     return 0
 
 
-def unknown(title: str, name: str, known: list[str], shown: list[str]) -> int:
+def report_unknown(title: str, name: str, known: list[str], shown: list[str]) -> int:
     """Report an unknown name with the nearest of `known`, or else with the list `shown`. Return 1."""
-    close = nearest(name, known)
-    if close:
-        hint = f"did you mean `{close}`?"
+    suggestion = nearest(name, known)
+    if suggestion:
+        hint = f"did you mean `{suggestion}`?"
     elif shown:
         hint = f"there are {', '.join(shown)}"
     else:
@@ -104,7 +104,7 @@ def is_selected(setting: Setting, args: argparse.Namespace) -> bool:
 
 def server_of(setting: Setting) -> str:
     """Return the real server that the setting belongs to, such as 10.0.0.1:80, or ""."""
-    blocks = (name.split()[1] for name in setting.block if name.startswith(SERVER))
+    blocks = (name.split()[1] for name in setting.block if name.startswith(SERVER_TITLES))
     return next(blocks, "")
 
 
@@ -164,8 +164,8 @@ def keyword(args: argparse.Namespace) -> int:
     """Return 1 if there is no such keyword."""
     blocks = dict(find_blocks(language(REGISTRY).top, args.keyword))
     if not blocks:
-        close = nearest(args.keyword, list(language(REGISTRY).owners))
-        hint = f": did you mean `{close}`?" if close else ""
+        suggestion = nearest(args.keyword, list(language(REGISTRY).owners))
+        hint = f": did you mean `{suggestion}`?" if suggestion else ""
         print(f"keepalive-ctl: `{args.keyword}` is not a keyword{hint}", file=sys.stderr)
         return 1
     for title, declaration in blocks.items():

@@ -123,10 +123,10 @@ TUNNEL_CHECKSUMS = {
 
 def from_table(table: Table) -> list[Found]:
     """Return the services of a table, sorted by name."""
-    return [_found(table[key]) for key in sorted(table, key=str)]
+    return [_convert_service(table[key]) for key in sorted(table, key=str)]
 
 
-def _found(entry: ServiceEntry) -> Found:
+def _convert_service(entry: ServiceEntry) -> Found:
     service = entry.service
     key = entry.service.key
     if key.endpoint is None:
@@ -141,7 +141,7 @@ def _found(entry: ServiceEntry) -> Found:
         persistence=service.persistence_timeout,
         netmask=_netmask(service),
         engine=service.persistence_engine,
-        reals=tuple(map(_real, entry.destinations.values())),
+        reals=tuple(map(_convert_server, entry.destinations.values())),
     )
     if key.endpoint is not None:
         return imported
@@ -158,7 +158,7 @@ def _netmask(service: Service) -> str | None:
     return str(service.netmask if is_ipv6 else IPv4Address(service.netmask))
 
 
-def _real(destination: Destination) -> Real:
+def _convert_server(destination: Destination) -> Real:
     words = [destination.forwarding.value]
     if destination.tunnel != Tunnel():
         words += ["type", destination.tunnel.type.name.lower()]

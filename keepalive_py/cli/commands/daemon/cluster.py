@@ -66,20 +66,20 @@ def run(client: Client, args: argparse.Namespace) -> int:
             print("no cluster: there is no `cluster` block in the configuration")
         else:
             lines = list(table(HEADS, map(cells, rows(reply)), Colorizer()))
-            lines += map(wrapped, remarks(reply))
+            lines += map(wrapped, notes(reply))
             print("\n".join(lines))
 
     repeat(show, args.watch)
     if not reply or reply["error"]:
         return EXIT_NOT_FOLLOWED
-    return EXIT_NEEDS_ATTENTION if args.check and not is_in_order(reply) else 0
+    return EXIT_NEEDS_ATTENTION if args.check and not is_healthy(reply) else 0
 
 
 def wrapped(note: str) -> str:
     return note if len(note) <= MESSAGE_WIDTH else "\n".join(wrap_message(note)).lstrip()
 
 
-def is_in_order(reply: Row) -> bool:
+def is_healthy(reply: Row) -> bool:
     """Return whether all nodes are known to be present, without a problem, and on the shared version."""
     # Here and below, a field that an older daemon does not send counts as a problem: it is not known to be
     # good.
@@ -171,7 +171,7 @@ def problem_cell(row: Row) -> Cell:
     return SEVERITY_COLOURS.get(problem.get("severity"), ""), f"{problem.get('kind')}{others}"
 
 
-def node_remarks(reply: Row) -> Iterator[str]:
+def node_notes(reply: Row) -> Iterator[str]:
     for name in reply.get("missing_nodes", ()):
         command = f"keepalive-ctl cluster forget {name}"
         yield f"{name} is missing: start it, or if it has left for good: `{command}`"
@@ -187,24 +187,24 @@ def node_remarks(reply: Row) -> Iterator[str]:
             yield f"{name}, {problem.severity.value}: {problem}"
 
 
-def remarks(reply: Row) -> Iterator[str]:
+def notes(reply: Row) -> Iterator[str]:
     """Yield what needs attention."""
     if reply["error"]:
         age = format_duration(time.time() - reply["followed_at"]) if reply["followed_at"] else ""
         known_state = f"the last known state is {age} old" if age else "no state is known"
         yield f"etcd is not reachable: {reply['error']}; {known_state}"
-    outage = reply["maintenance"]
-    if outage:
-        since = format_duration(time.time() - outage["created_at"])
-        reason = f": {outage['reason']}" if outage["reason"] else ""
-        yield f"{outage['node']} is {outage['action']} by {outage['by']} since {since}{reason}"
-    yield from version_remarks(reply)
-    yield from node_remarks(reply)
+    maintenance = reply["maintenance"]
+    if maintenance:
+        since = format_duration(time.time() - maintenance["created_at"])
+        reason = f": {maintenance['reason']}" if maintenance["reason"] else ""
+        yield f"{maintenance['node']} is {maintenance['action']} by {maintenance['by']} since {since}{reason}"
+    yield from version_notes(reply)
+    yield from node_notes(reply)
     for server, nodes in reply["disagreements"].items():
         yield f"{server} is down only for {', '.join(nodes)}: check the network of these nodes"
 
 
-def version_remarks(reply: Row) -> Iterator[str]:
+def version_notes(reply: Row) -> Iterator[str]:
     newest = reply.get("newest_version")
     if not newest:
         return

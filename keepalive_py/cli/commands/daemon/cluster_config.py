@@ -38,8 +38,8 @@ from keepalive_py.text import decode_text
 Json = dict[str, Any]
 
 POLL_INTERVAL: Final = 0.5  # seconds
-# Seconds for which `wait_taken` goes on polling while no rollout is in normal progress.
-MAX_UNKNOWN_TIME: Final = 60.0
+# Seconds for which `wait_for_rollout` goes on polling while no rollout is in normal progress.
+MAX_STALL_TIME: Final = 60.0
 
 
 def put_arguments(parser: argparse.ArgumentParser) -> None:
@@ -126,7 +126,7 @@ def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
     try:
         if missing := client.get("/v1/cluster").get("missing_nodes"):
             print(f"warning: missing, and unchanged until they return: {', '.join(missing)}", file=sys.stderr)
-        return 0 if args.no_wait else wait_taken(client, version, quiet=args.json)
+        return 0 if args.no_wait else wait_for_rollout(client, version, quiet=args.json)
     except KeyboardInterrupt:
         fail("the rollout goes on; `keepalive-ctl cluster config undo` stops it")
         raise
@@ -135,7 +135,7 @@ def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
         raise
 
 
-def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
+def wait_for_rollout(client: Client, version: Json, *, quiet: bool) -> int:
     """Print the nodes as they apply the version. Return 0 when all nodes that are present run it, else 1.
 
     Each poll ends the wait in the first of these cases that applies:
@@ -143,14 +143,14 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
     1. A newer version has replaced this one, as the automatic rollback after a failure does.
     2. The version has failed, and no automatic rollback is to come.
     3. The version is complete, and all nodes run it. This is the only success.
-    4. The rollout has been stalled for MAX_UNKNOWN_TIME.
+    4. The rollout has been stalled for MAX_STALL_TIME.
 
     A rollout is in *normal progress* while etcd is reachable and the version is neither complete nor failed.
     That may take any time. In every other state it is *stalled*, and one time limit covers them all: etcd is
     unreachable, a node lacks the complete version, or the automatic rollback has not appeared yet.
     """
     printed: set[str] = set()
-    give_up_at = time.monotonic() + MAX_UNKNOWN_TIME  # each poll that sees normal progress postpones it
+    give_up_at = time.monotonic() + MAX_STALL_TIME  # each poll that sees normal progress postpones it
     while True:
         status = client.get("/v1/cluster")
         newest = status.get("newest_version") or version
@@ -161,25 +161,25 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
 
         # 1. Replaced. Below this test, `newest` is the present state of `version`.
         if identity_of(newest) != identity_of(version):
-            return explain_successor(client, version, newest, quiet=quiet)
+            return explain_replacement(client, version, newest, quiet=quiet)
 
         nodes = sharing_nodes(status)
-        taken = {name for name, node in nodes.items() if runs(node, version)}
+        updated = {name for name, node in nodes.items() if runs_version(node, version)}
         if not quiet:
-            for name in sorted(taken - printed):
+            for name in sorted(updated - printed):
                 print_updated_node(name, nodes[name])
-        printed |= taken
+        printed |= updated
 
         # 2. Failed. If some nodes have taken the version, a daemon publishes the previous text as a new
         # version. Keep polling until that appears, so that case 1 can follow it.
-        awaits_rollback = is_going_back(newest) and time.monotonic() <= give_up_at
+        awaits_rollback = is_rollback_due(newest) and time.monotonic() <= give_up_at
         if newest["failure"] and is_rollback(newest):
             return explain_failed_rollback(newest["failure"])
         if newest["failure"] and not awaits_rollback:
             return explain_stopped_rollout(newest["failure"], version, status.get("config_file", ""))
 
         # 3. Done.
-        if newest["is_complete"] and taken and taken == nodes.keys():
+        if newest["is_complete"] and updated and updated == nodes.keys():
             return 0
 
         # 4. Stalled. `error` is "" while etcd is reachable. The whole reply is empty if the node has no
@@ -187,11 +187,11 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
         error = status.get("error", "this node has left the cluster")
         is_in_progress = not error and not newest["is_complete"] and not newest["failure"]
         if is_in_progress:
-            give_up_at = time.monotonic() + MAX_UNKNOWN_TIME
+            give_up_at = time.monotonic() + MAX_STALL_TIME
         elif time.monotonic() > give_up_at:
             if error:
                 return fail(f"it is unknown which nodes run version {version['number']}: {error}")
-            lagging = ", ".join(sorted(nodes.keys() - taken))
+            lagging = ", ".join(sorted(nodes.keys() - updated))
             return fail(f"version {version['number']} does not run on {lagging}")
         time.sleep(POLL_INTERVAL)
 
@@ -236,7 +236,7 @@ def is_rollback(version: Json) -> bool:
     return Version(version["number"], good=version.get("good", 0)).is_rollback
 
 
-def is_going_back(version: Json) -> bool:
+def is_rollback_due(version: Json) -> bool:
     """Return whether a node is about to publish the previous version again."""
     names = ("number", "node", "at_once", "failure", "previous", "is_complete")
     return must_go_back(Version(**{name: version[name] for name in names}))
@@ -247,7 +247,7 @@ def identity_of(version: Json) -> tuple[int, float]:
     return version["number"], version["created_at"]
 
 
-def runs(node: Json, version: Json) -> bool:
+def runs_version(node: Json, version: Json) -> bool:
     """Tell whether a node runs a version. Nodes of earlier releases report only the number."""
     created_at = node.get("version_created_at") or version["created_at"]
     return (node["version_running"], created_at) == identity_of(version)
@@ -262,7 +262,7 @@ def print_failure(headline: str, failure: str) -> None:
     print(f"keepalive-ctl: {headline}:", *wrap_message(failure), sep="\n", file=sys.stderr)
 
 
-def explain_successor(client: Client, version: Json, newest: Json, *, quiet: bool) -> int:
+def explain_replacement(client: Client, version: Json, newest: Json, *, quiet: bool) -> int:
     """Report that `newest` has replaced `version`, and return 1.
 
     If `version` has failed, `newest` is the rollback, and this waits until the nodes run it.
@@ -276,7 +276,7 @@ def explain_successor(client: Client, version: Json, newest: Json, *, quiet: boo
     print(f"  hint: `cluster config put --version {version['number']}` tries it again", file=sys.stderr)
     if not quiet:
         print(f"version {newest['number']} replaces it: {newest['reason']}", flush=True)
-    wait_taken(client, newest, quiet=quiet)
+    wait_for_rollout(client, newest, quiet=quiet)
     return 1
 
 
@@ -309,9 +309,9 @@ def diff(client: Client, args: argparse.Namespace) -> int:
     path = status["config_file"]
     content = content_of(path)
     # The daemon hides the secrets in its text, so hide them here too. `redact` takes texts by file name.
-    own = redact({"": decode_text(content)})[""]
+    local_text = redact({"": decode_text(content)})[""]
     name = "newest version" if number is None else f"version {number}"
-    lines = list(difflib.unified_diff(text.splitlines(True), own.splitlines(True), name, path))
+    lines = list(difflib.unified_diff(text.splitlines(True), local_text.splitlines(True), name, path))
     write_document("".join(lines))
     if lines:
         return 1

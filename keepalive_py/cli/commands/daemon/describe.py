@@ -25,7 +25,7 @@ REASONS = {
     "leaving": "it has left its source, and its connections go on",
 }
 # For a server that its source, such as DNS, has dropped, and that the daemon retains for now.
-STANDING_IN = "its source does not list it, and it serves until enough listed servers are up"
+RETAINED_REASON = "its source does not list it, and it serves until enough listed servers are up"
 
 
 def service_address(service: Row) -> str:
@@ -59,13 +59,13 @@ def service_state(service: Row) -> tuple[str, str]:
     )
     ejected = sum(server.get("state") == "ejected" for server in servers)
     counts = {"kept although down": kept, "ejected": ejected, "leaving": leaving, **overrides}
-    more = "".join(f", {count} {state}" for state, count in counts.items() if count)
+    details = "".join(f", {count} {state}" for state, count in counts.items() if count)
     if uses_sorry_server:
-        return "red", f"sorry server in use, {alive} of {total} servers up{more}"
+        return "red", f"sorry server in use, {alive} of {total} servers up{details}"
     if servers and not any(server["effective_weight"] for server in servers):
-        return "red", f"no server gets connections, {alive} of {total} servers up{more}"
-    good = alive == total and not overrides and not ejected
-    return ("green" if good else "yellow"), f"up, {alive} of {total} servers{more}"
+        return "red", f"no server gets connections, {alive} of {total} servers up{details}"
+    is_healthy = alive == total and not overrides and not ejected
+    return ("green" if is_healthy else "yellow"), f"up, {alive} of {total} servers{details}"
 
 
 def uses_backups(service: Row) -> bool:
@@ -142,7 +142,7 @@ def idle_reason(server: Row) -> str:
     if state_of(server) == "standby":
         return "a backup server" if server["backup"] else "the backup servers are in use"
     if server.get("departure") == "standing_in" and state_of(server) == "up":
-        return STANDING_IN
+        return RETAINED_REASON
     return REASONS.get(state_of(server), "")
 
 

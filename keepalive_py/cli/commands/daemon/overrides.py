@@ -201,8 +201,8 @@ def post_with_retries(client: Client, body: Row, timeout: float) -> Row:
                 raise
             text = str(error).partition("\n")[0]
             if text != printed:
-                left = format_duration(deadline - time.monotonic())
-                print(f"waiting up to {left}: {text}", file=sys.stderr, flush=True)
+                time_left = format_duration(deadline - time.monotonic())
+                print(f"waiting up to {time_left}: {text}", file=sys.stderr, flush=True)
             printed = text
         time.sleep(POLL_INTERVAL)
 
@@ -213,14 +213,14 @@ def result_lines(reply: Row) -> Iterator[str]:
     `overrides` are those of servers, `addresses` the other drains.
     """
     for override in (*reply.get("overrides", ()), *reply.get("addresses", ())):
-        everywhere = ""
+        scope = ""
         if override.get("service") == "":
-            everywhere += " in all its virtual servers"
+            scope += " in all its virtual servers"
         if override.get("cluster"):
-            everywhere += " on all nodes"
-        left = seconds_left(override)
-        ending = "until it is removed" if left is None else f"for {format_duration(left)}"
-        yield f"{override_target(override)}{everywhere}: {override_action(override)}, {ending}"
+            scope += " on all nodes"
+        time_left = seconds_left(override)
+        ending = "until it is removed" if time_left is None else f"for {format_duration(time_left)}"
+        yield f"{override_target(override)}{scope}: {override_action(override)}, {ending}"
     yield from replaced_lines(reply)
     yield from prevailing_lines(reply)
     if not reply.get("persisted", True):
@@ -249,36 +249,36 @@ def summary(override: Row) -> str:
     return f"{override_target(override)}: {override_action(override)}, {override_author(override)}"
 
 
-def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[str]:
+def reach_lines(reply: Row, command: str, arguments: Mapping[str, Any]) -> Iterator[str]:
     """Warn that the change applies only to this node, and print the command for the other nodes.
 
-    `given` has the command's arguments. `peers_not_reached` in the reply names the features, such as VRRP,
-    through which other nodes may get this node's clients. There is no warning for --local and --node, which
-    ask for a local change.
+    `arguments` has the command's arguments. `peers_not_reached` in the reply names the features, such as
+    VRRP, through which other nodes may get this node's clients. There is no warning for --local and --node,
+    which ask for a local change.
     """
     features = reply.get("peers_not_reached")
-    if not features or given["local"] or given.get("node"):
+    if not features or arguments["local"] or arguments.get("node"):
         return
-    if not given["server"]:
+    if not arguments["server"]:
         yield "this holds on this node alone, so its peers may serve the address"
         return
     yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
-    yield f"run on each of the other nodes: {command_line(command, given)}"
+    yield f"run on each of the other nodes: {command_line(command, arguments)}"
 
 
-def command_line(command: str, given: Mapping[str, Any]) -> str:
-    words = ["keepalive-ctl", command, given["server"]]
+def command_line(command: str, arguments: Mapping[str, Any]) -> str:
+    words = ["keepalive-ctl", command, arguments["server"]]
     if command == "weight":
-        words.append(str(given["weight"]))
+        words.append(str(arguments["weight"]))
     for option, name in (
         ("--service", "service"),
         ("--for", "seconds"),
         ("--reason", "reason"),
         ("--wait", "wait"),
     ):
-        if value := given.get(name):
+        if value := arguments.get(name):
             words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
-    if given.get("force"):
+    if arguments.get("force"):
         words.append("--force")
     return shlex.join(words)
 
@@ -406,13 +406,13 @@ def cells(override: Row) -> list[Cell]:
 
     It is "covered" if another one for its target takes precedence.
     """
-    left = seconds_left(override)
+    time_left = seconds_left(override)
     numbers = map(override.get, ("servers", "active_connections", "inactive_connections"))
     return [
         override_target(override),
         ("yellow", override_action(override) + (" (covered)" if override.get("covered") else "")),
         override["by"],
-        "-" if left is None else format_duration(left),
+        "-" if time_left is None else format_duration(time_left),
         *("-" if number is None else str(number) for number in numbers),
         override["reason"],
     ]
