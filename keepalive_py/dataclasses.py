@@ -106,14 +106,14 @@ else:
     def dataclass(cls=None, /, *, frozen=False, slots=False, kw_only=False, order=False, repr=True):
         """Make a dataclass. The options are those of the standard library."""
         if cls is None:
-            return lambda cls: _make(cls, frozen, slots, kw_only, order, repr)
-        return _make(cls, frozen, slots, kw_only, order, repr)
+            return lambda cls: _process_class(cls, frozen, slots, kw_only, order, repr)
+        return _process_class(cls, frozen, slots, kw_only, order, repr)
 
-    def _make(cls, frozen, slots, kw_only, order, repr):
+    def _process_class(cls, frozen, slots, kw_only, order, repr):
         """Turn `cls` into a dataclass. With `slots`, return a new class, as the standard decorator does."""
         namespace = dict(vars(cls))
         members = _collect_fields(cls, namespace, kw_only)
-        attributes = _methods(namespace, members, frozen, order, repr)
+        attributes = _generated_attributes(namespace, members, frozen, order, repr)
         # A frozen standard dataclass among the bases forbids assignments. Our `__init__` assigns the fields
         # directly, so restore the ordinary `__setattr__`.
         if cls.__setattr__ is not object.__setattr__:
@@ -126,15 +126,15 @@ else:
         """Return the inherited and the new fields by name. The new ones are removed from `namespace`."""
         members = {}
         for base in reversed(cls.__mro__[1:]):
-            members.update(_own_fields(base))
-        for name, kind in cls.__annotations__.items():
-            if str(kind).removeprefix("typing.").startswith("ClassVar"):
+            members.update(_fields_declared_on(base))
+        for name, annotation in cls.__annotations__.items():
+            if str(annotation).removeprefix("typing.").startswith("ClassVar"):
                 continue
             member = namespace.pop(name, MISSING)
             if not isinstance(member, Field):
                 if type(member).__name__ == "Field" and type(member).__module__ == "dataclasses":
                     member.name = name
-                    member.type = kind
+                    member.type = annotation
                     member = _from_standard(member)
                 else:
                     member = Field(member, MISSING, init=True, repr=True, compare=True, metadata=NO_METADATA)
@@ -142,7 +142,7 @@ else:
             if member.default.__class__.__hash__ is None:
                 raise ValueError(f"mutable default of {cls.__name__}.{name}: use default_factory")
             member.name = name
-            member.type = kind
+            member.type = annotation
             member.kw_only = kw_only
             members[name] = member
         return members
@@ -168,16 +168,16 @@ else:
         slotted.__qualname__ = cls.__qualname__
         return slotted
 
-    def _own_fields(base):
+    def _fields_declared_on(base):
         """Return the fields of a base class, if it is a dataclass of either kind."""
-        own = vars(base)
-        if "_fields" in own:
-            return own["_fields"]
-        if "__dataclass_fields__" not in own:
+        class_vars = vars(base)
+        if "_fields" in class_vars:
+            return class_vars["_fields"]
+        if "__dataclass_fields__" not in class_vars:
             return {}
         return {member.name: _from_standard(member) for member in sys.modules["dataclasses"].fields(base)}
 
-    def _methods(namespace, members, frozen, order, repr):
+    def _generated_attributes(namespace, members, frozen, order, repr):
         """Return the attributes to add to a class that has this namespace."""
         attributes = {
             "_fields": members,
@@ -188,11 +188,11 @@ else:
         }
         has_own_hash = namespace.get("__hash__") is not None
         if "__init__" not in namespace:
-            attributes["__init__"] = _compiled_later("__init__", _init_source)
+            attributes["__init__"] = _lazy_method("__init__", _init_source)
         if "__eq__" not in namespace:
-            attributes["__eq__"] = _compiled_later("__eq__", _eq_source)
+            attributes["__eq__"] = _lazy_method("__eq__", _eq_source)
         if not has_own_hash:
-            attributes["__hash__"] = _compiled_later("__hash__", _hash_source) if frozen else None
+            attributes["__hash__"] = _lazy_method("__hash__", _hash_source) if frozen else None
         if repr and "__repr__" not in namespace:
             attributes["__repr__"] = _repr
         if order:
@@ -201,11 +201,11 @@ else:
 
     # The generated methods
 
-    def _compiled_later(name, source):
+    def _lazy_method(name, source):
         """Return a stub that compiles the method `name` at its first call, and replaces itself with it.
 
-        `source(cls, names)` returns the method's source, and puts the globals that it needs into `names`.
-        Until `__init__` is compiled, `_set_fields` does its work."""
+        `source(cls, method_globals)` returns the method's source, and adds the globals that it needs.
+        Until `__init__` is compiled, `_interpret_init` does its work."""
         calls = 0
 
         def method(self, *args, **kwargs):
@@ -215,18 +215,22 @@ else:
             if owner is None:
                 return getattr(self, name)(*args, **kwargs)
             calls += 1
-            if name == "__init__" and calls < COMPILED_INIT_FROM and _set_fields(self, owner, args, kwargs):
+            if (
+                name == "__init__"
+                and calls < COMPILED_INIT_FROM
+                and _interpret_init(self, owner, args, kwargs)
+            ):
                 return None
-            names = {}
-            exec(source(owner, names), names)  # noqa: S102 - text of our own, as in the standard library
-            compiled = names[name]
+            method_globals = {}
+            exec(source(owner, method_globals), method_globals)  # noqa: S102 - text of our own, as in the standard library
+            compiled = method_globals[name]
             compiled.__qualname__ = f"{owner.__qualname__}.{name}"
             setattr(owner, name, compiled)
             return compiled(self, *args, **kwargs)
 
         return method
 
-    def _set_fields(value, cls, args, kwargs):
+    def _interpret_init(value, cls, args, kwargs):
         """Do what the compiled `__init__` does. Return False if the arguments do not fit; the caller then
         compiles `__init__`, which raises the usual error."""
         # Reversed, so that `pop` returns the arguments in their order.
@@ -249,8 +253,8 @@ else:
             value.__post_init__()
         return True
 
-    def _init_source(cls, names):
-        """Return the source of `__init__`, and put the defaults that it refers to into `names`.
+    def _init_source(cls, method_globals):
+        """Return the source of `__init__`, and put the defaults that it refers to into `method_globals`.
 
         For a required field `a`, a field `b` with a default and a field `c` with a factory, that is:
 
@@ -262,17 +266,17 @@ else:
         positional = []
         keywords = []
         body = []
-        names["MISSING"] = MISSING
+        method_globals["MISSING"] = MISSING
         for name, member in cls._fields.items():
             parameter = name
             value = name
             if member.default is not MISSING:
-                names[f"default_{name}"] = member.default
+                method_globals[f"default_{name}"] = member.default
                 parameter = f"{name}=default_{name}"
                 if not member.init:
                     value = f"default_{name}"
             elif member.default_factory is not MISSING:
-                names[f"create_{name}"] = member.default_factory
+                method_globals[f"create_{name}"] = member.default_factory
                 value = f"create_{name}()"
                 if member.init:
                     parameter = f"{name}=MISSING"
@@ -295,7 +299,7 @@ else:
         """Return the source of the items of a tuple of the compared fields, such as `self.a, self.b, `."""
         return "".join(f"{name}.{member.name}, " for member in cls._fields.values() if member.compare)
 
-    def _eq_source(cls, _names):
+    def _eq_source(cls, _method_globals):
         return (
             "def __eq__(self, other):\n"
             " if self is other: return True\n"
@@ -303,7 +307,7 @@ else:
             f" return ({_values_source(cls, 'self')}) == ({_values_source(cls, 'other')})"
         )
 
-    def _hash_source(cls, _names):
+    def _hash_source(cls, _method_globals):
         return f"def __hash__(self): return hash(({_values_source(cls, 'self')}))"
 
     def _repr(self):
@@ -336,7 +340,7 @@ else:
         """Return the fields of a dataclass or of an instance, in order."""
         cls = value if isinstance(value, type) else type(value)
         for base in cls.__mro__:
-            if members := _own_fields(base):
+            if members := _fields_declared_on(base):
                 return tuple(members.values())
         if is_dataclass(cls):
             return ()

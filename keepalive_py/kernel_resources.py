@@ -46,43 +46,46 @@ class Use(enum.Enum):
     CONNECTION_LOG = "`sessions --follow`"
 
 
-TABLES: Final[dict[str, Use]] = {}  # filled by `_table`, in the order in which the tables are repaired
+# Filled by `_register_table`, in the order in which the tables are repaired.
+TABLES: Final[dict[str, Use]] = {}
 
 
-def _table(name: str, use: Use) -> str:
+def _register_table(name: str, use: Use) -> str:
     """Register a table in `TABLES`, and return its name."""
     TABLES[name] = use
     return name
 
 
-ACCESS_TABLE: Final = _table(f"{PREFIX}_access", Use.ACCESS)
-ACCESS_COPY: Final = _table(f"{PREFIX}_access_owned{PRIVATE}", Use.ACCESS)
-FLUSH_GUARD: Final = _table(f"{PREFIX}_flush_guard{PRIVATE}", Use.SESSIONS)
-SERVICES_TABLE: Final = _table(f"{PREFIX}_services", Use.SERVICES)
-FULLNAT_TABLE: Final = _table(PREFIX, Use.FULLNAT)
-RELAY_TABLE: Final = _table(f"{PREFIX}_relay", Use.RELAYING)
-STRAY: Final = _table(f"{PREFIX}_stray", Use.SESSIONS)
-SHARED: Final = _table(f"{PREFIX}_shared", Use.SESSIONS)
-TIMEOUTS: Final = _table(f"{PREFIX}_timeouts", Use.SESSIONS)
-LOCAL: Final = _table(f"{PREFIX}_local", Use.SESSIONS)
-SYN_PROXY: Final = _table(f"{PREFIX}_syn_proxy", Use.SESSIONS)
-LIMITS_TABLE: Final = _table(f"{PREFIX}_limits", Use.LIMITS)
-DELETIONS_TABLE: Final = _table(f"{PREFIX}_deletions", Use.LIMITS)  # exists briefly, to test the kernel
-CLIENTS_TABLE: Final = _table(f"{PREFIX}_clients", Use.OBSERVING)
-FLOW_TABLE: Final = _table(f"{PREFIX}_flowtable", Use.FLOWTABLE)
-REPLICATION_TABLE: Final = _table(f"{PREFIX}_replication", Use.REPLICATION)
+ACCESS_TABLE: Final = _register_table(f"{PREFIX}_access", Use.ACCESS)
+ACCESS_COPY: Final = _register_table(f"{PREFIX}_access_owned{PRIVATE}", Use.ACCESS)
+FLUSH_GUARD: Final = _register_table(f"{PREFIX}_flush_guard{PRIVATE}", Use.SESSIONS)
+SERVICES_TABLE: Final = _register_table(f"{PREFIX}_services", Use.SERVICES)
+FULLNAT_TABLE: Final = _register_table(PREFIX, Use.FULLNAT)
+RELAY_TABLE: Final = _register_table(f"{PREFIX}_relay", Use.RELAYING)
+STRAY: Final = _register_table(f"{PREFIX}_stray", Use.SESSIONS)
+SHARED: Final = _register_table(f"{PREFIX}_shared", Use.SESSIONS)
+TIMEOUTS: Final = _register_table(f"{PREFIX}_timeouts", Use.SESSIONS)
+LOCAL: Final = _register_table(f"{PREFIX}_local", Use.SESSIONS)
+SYN_PROXY: Final = _register_table(f"{PREFIX}_syn_proxy", Use.SESSIONS)
+LIMITS_TABLE: Final = _register_table(f"{PREFIX}_limits", Use.LIMITS)
+DELETIONS_TABLE: Final = _register_table(
+    f"{PREFIX}_deletions", Use.LIMITS
+)  # exists briefly, to test the kernel
+CLIENTS_TABLE: Final = _register_table(f"{PREFIX}_clients", Use.OBSERVING)
+FLOW_TABLE: Final = _register_table(f"{PREFIX}_flowtable", Use.FLOWTABLE)
+REPLICATION_TABLE: Final = _register_table(f"{PREFIX}_replication", Use.REPLICATION)
 # These two tables are owned, and their names get a random suffix.
-DOCTOR_TABLE: Final = _table(f"{PREFIX}_doctor", Use.DOCTOR)
-CONNECTION_LOG_TABLE: Final = _table(f"{PREFIX}_log", Use.CONNECTION_LOG)
+DOCTOR_TABLE: Final = _register_table(f"{PREFIX}_doctor", Use.DOCTOR)
+CONNECTION_LOG_TABLE: Final = _register_table(f"{PREFIX}_log", Use.CONNECTION_LOG)
 # Release 0.5.0 chose local ports itself, in this table. The name is only needed to remove the table.
 FORMER_PORTS_TABLE: Final = f"{PREFIX}_ports"
 # For testing whether the kernel accepts certain rules. The transaction is never committed.
 TRIAL_TABLE: Final = f"{PREFIX}_trial"
 # The configuration can rename the next two tables, so they are recognized by the names of their chains. Each
 # exists once for IPv4 and once for IPv6.
-GROUPS_TABLE: Final = _table("keepalived_ipvs", Use.GROUPS)
+GROUPS_TABLE: Final = _register_table("keepalived_ipvs", Use.GROUPS)
 GROUPS_CHAINS: Final = frozenset({"in"})
-VRRP_TABLE: Final = _table("keepalived", Use.VRRP)
+VRRP_TABLE: Final = _register_table("keepalived", Use.VRRP)
 VRRP_CHAINS: Final = frozenset({"in", "out", "vmac_reports"})
 
 # ---------------------------------------------------------------- hooks

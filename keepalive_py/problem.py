@@ -125,21 +125,21 @@ def merged(problems: Iterable[Problem]) -> list[Problem]:
     by_cause: dict[tuple[str, str, str, Severity], tuple[Problem, set[str]]] = {}
     for problem in problems:
         cause = (problem.kind, problem.what, problem.remedy, problem.severity)
-        _, wheres = by_cause.setdefault(cause, (problem, set()))
-        wheres.add(problem.where)
+        _, locations = by_cause.setdefault(cause, (problem, set()))
+        locations.add(problem.where)
     by_kind: dict[str, list[tuple[Problem, set[str]]]] = {}
-    for first, wheres in by_cause.values():
+    for first, locations in by_cause.values():
         of_kind = by_kind.setdefault(first.kind, [])
         if len(of_kind) < MAX_OF_A_KIND:
-            of_kind.append((first, wheres))
+            of_kind.append((first, locations))
         else:  # the last problem that is kept also gets the locations of the rest
-            _, last_wheres = of_kind[-1]
-            last_wheres.update(wheres)
-    return [_joined(first, wheres) for of_kind in by_kind.values() for first, wheres in of_kind]
+            _, last_locations = of_kind[-1]
+            last_locations.update(locations)
+    return [_with_locations(first, locations) for of_kind in by_kind.values() for first, locations in of_kind]
 
 
-def _joined(first: Problem, wheres: set[str]) -> Problem:
-    if len(wheres) == 1:
+def _with_locations(first: Problem, locations: set[str]) -> Problem:
+    if len(locations) == 1:
         return first
-    where = f"{first.where}{MORE_PLACES_MARKER}{len(wheres) - 1} more"
-    return replace(first, where=where, places=frozenset(wheres))
+    where = f"{first.where}{MORE_PLACES_MARKER}{len(locations) - 1} more"
+    return replace(first, where=where, places=frozenset(locations))

@@ -43,7 +43,7 @@ async def run_checks(
     configuration: Configuration, *, server: str | None = None, service: str | None = None
 ) -> list[CheckResult]:
     """Run health checks once, in the running loop. Raises LookupError if none is selected."""
-    loaded = configuration._loaded.own.ready
+    loaded = configuration._loaded.shown.ready
     assert loaded.config is not None
     selected = try_checks.select(loaded.config, server, service)
     running = try_checks.try_checks(selected, try_checks.credentials_of(loaded))
@@ -63,7 +63,7 @@ async def watch_checks(
 ) -> AsyncGenerator[Event, None]:
     """Run health checks as the daemon does, until the iteration ends, and yield their events. Raises
     LookupError if none is selected."""
-    loaded = configuration._loaded.own.ready
+    loaded = configuration._loaded.shown.ready
     assert loaded.config is not None
     selected = try_checks.select(only_checks(loaded.config), None, service)
     # These checks cannot run here. Each gets one `check_unknown` event.

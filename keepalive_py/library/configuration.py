@@ -43,7 +43,7 @@ class _Readings:
     """The readings behind a `Configuration`."""
 
     options: Options
-    own: Reading  # the reading whose virtual servers the `Configuration` shows
+    shown: Reading  # the reading whose virtual servers the `Configuration` shows
     validated: Mapping[str, Reading]  # all readings that were checked for errors, by node
 
     @property
@@ -65,8 +65,8 @@ class Configuration:
 
     @cached_property
     def virtual_servers(self) -> tuple[VirtualServer, ...]:
-        own = self._loaded.own
-        return tuple(describe_service(vs, own.place) for vs in _config_of(own.written).virtual_servers)
+        shown = self._loaded.shown
+        return tuple(describe_service(vs, shown.place) for vs in _config_of(shown.written).virtual_servers)
 
     @property
     def config_ids(self) -> tuple[str, ...]:
@@ -76,7 +76,7 @@ class Configuration:
 
     def virtual_server(self, service: str) -> VirtualServer:
         """Return the virtual server that `service` selects. Raises LookupError unless exactly one matches."""
-        config = _config_of(self._loaded.own.written)
+        config = _config_of(self._loaded.shown.written)
         pairs = zip(config.virtual_servers, self.virtual_servers, strict=True)
         matches = [view for vs, view in pairs if is_service(vs, service, config)]
         if not matches:
@@ -135,22 +135,22 @@ def load(
     start with the file. With `strict`, also raises it if an error would make the daemon ignore a setting."""
     options = options_for(path, values, extra_file, config_id, installed_includes)
     readings = select_nodes(options, _read)
-    errors = list(merged({name: _refusals(item, strict) for name, item in readings.items()}))
+    errors = list(merged({name: _blocking_errors(item, strict) for name, item in readings.items()}))
     if errors:
-        can_start = not any(_refusals(item, strict=False) for item in readings.values())
+        can_start = not any(_blocking_errors(item, strict=False) for item in readings.values())
         raise ConfigError(_explain(errors, can_start))
     warnings = _warnings(readings)
     # Choose the reading to show: the only one, else this host's, else that of a node which no `@ID` names.
-    own = readings.get("") or readings.get(node_of(options))
-    if own is None:
-        own = readings.get(OTHER_NODES) or _read(options)
-        names = ", ".join(sorted(own.named_ids))
+    shown = readings.get("") or readings.get(node_of(options))
+    if shown is None:
+        shown = readings.get(OTHER_NODES) or _read(options)
+        names = ", ".join(sorted(shown.named_ids))
         warnings.append(f"this host is none of the nodes {names}: pass `config_id` to see the lines of one")
     # The files are valid only on the named nodes, as when each of them defines a `$NAME`. Show the first.
-    if own.ready.config is None:
-        own = next(iter(readings.values()))
-    services = _servers_by_service(_config_of(own.written))
-    return Configuration(services, own.ready.files, tuple(warnings), _Readings(options, own, readings))
+    if shown.ready.config is None:
+        shown = next(iter(readings.values()))
+    services = _servers_by_service(_config_of(shown.written))
+    return Configuration(services, shown.ready.files, tuple(warnings), _Readings(options, shown, readings))
 
 
 def _read(options: Options) -> Reading:
@@ -158,7 +158,7 @@ def _read(options: Options) -> Reading:
     return replace(read_node(options), is_for_this_host=False)
 
 
-def _refusals(reading: Reading, strict: bool) -> list[Diagnostic]:
+def _blocking_errors(reading: Reading, strict: bool) -> list[Diagnostic]:
     """Return the diagnostics for which `load` refuses the files.
 
     If the daemon could start, these are only the errors that make it ignore a setting, and only with
@@ -204,7 +204,7 @@ def diff(old: Configuration, new: Configuration) -> list[Change]:
     are_single_readings = "" in before.nodes and "" in after.nodes
     # Different `config_id`s ask for a comparison of two nodes. Otherwise each node is compared with itself.
     if are_single_readings or before.options.config_id != after.options.config_id:
-        pairs = {"": (before.own.written, after.own.written)}
+        pairs = {"": (before.shown.written, after.shown.written)}
     else:
         pairs = pair_nodes(before.nodes, after.nodes, before.read_as, after.read_as)
     return changes_between(

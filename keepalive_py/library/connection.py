@@ -25,21 +25,21 @@ BACKLOG_PAUSE: Final = 0.05  # seconds until the next attempt at a socket whose 
 
 
 class Connection:
-    """An HTTP client for one daemon. `place` is the path of its control socket, or its URL.
+    """An HTTP client for one daemon. `address` is the path of its control socket, or its URL.
 
     Each request has its own aiohttp session, so nothing has to be closed and any event loop can use the
     object. All methods raise NotAnswered and RequestRejected, and leave out parameters that are None."""
 
-    def __init__(self, place: str, timeout: float, token: str | None, ca_file: str | None) -> None:
-        self.place = place
+    def __init__(self, address: str, timeout: float, token: str | None, ca_file: str | None) -> None:
+        self.address = address
         self.timeout = timeout
-        self._is_socket = not place.startswith(("https://", "http://"))
-        self._base = "http://localhost" if self._is_socket else place.rstrip("/")
+        self._is_socket = not address.startswith(("https://", "http://"))
+        self._base = "http://localhost" if self._is_socket else address.rstrip("/")
         self._headers = {} if token is None else {"Authorization": f"Bearer {token.strip()}"}
         self._tls = None
-        if place.startswith("http://") and not _is_loopback(urlsplit(place).hostname):
-            raise ValueError(f"{place} would get the token in clear text: use https://")
-        if place.startswith("https://"):
+        if address.startswith("http://") and not _is_loopback(urlsplit(address).hostname):
+            raise ValueError(f"{address} would get the token in clear text: use https://")
+        if address.startswith("https://"):
             try:
                 self._tls = create_context(authority=ca_file or "")
             except OSError as error:
@@ -77,7 +77,7 @@ class Connection:
 
         connector: aiohttp.BaseConnector
         if self._is_socket:
-            connector = aiohttp.UnixConnector(self.place, force_close=True)
+            connector = aiohttp.UnixConnector(self.address, force_close=True)
         else:
             connector = aiohttp.TCPConnector(ssl=self._tls or True, force_close=True)
         session = aiohttp.ClientSession(
@@ -93,7 +93,7 @@ class Connection:
                     yield response
         except (aiohttp.ClientError, OSError) as error:
             cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
-            raise NotAnswered(explain(self.place, self.timeout, cause)) from None
+            raise NotAnswered(explain(self.address, self.timeout, cause)) from None
 
     async def _send(
         self, session: aiohttp.ClientSession, method: str, resource: str, body: Mapping[str, object] | None

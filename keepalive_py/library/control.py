@@ -79,8 +79,8 @@ class Control:
         token: str | None = None,
         ca_file: FilePath | None = None,
     ) -> None:
-        place = os.fspath(path or os.environ.get(VARIABLE) or control_name())
-        self._connection = Connection(place, timeout, token, os.fspath(ca_file) if ca_file else None)
+        address = os.fspath(path or os.environ.get(VARIABLE) or control_name())
+        self._connection = Connection(address, timeout, token, os.fspath(ca_file) if ca_file else None)
 
     # State.
 
@@ -105,8 +105,8 @@ class Control:
         rows: list[Row] = (await self.get("/v1/servers", service=service, server=server))["servers"]
         if not rows and service and not (await self.get("/v1/services", service=service))["services"]:
             known = (await self.get("/v1/services"))["services"]
-            meant = nearest(service, [row["service_name"] for row in known if row.get("service_name")])
-            raise _not_found(f"there is no virtual server `{service}`", meant)
+            suggestion = nearest(service, [row["service_name"] for row in known if row.get("service_name")])
+            raise _not_found(f"there is no virtual server `{service}`", suggestion)
         if not rows and server:
             scope = f" in `{service}`" if service else ""
             raise _not_found(f"there is no real server `{server}`{scope}")
@@ -200,8 +200,8 @@ class Control:
     ) -> str:
         """Drain a real server, a virtual address or the node, and return what `keepalive-ctl drain` prints.
         Raises TimeoutError if connections or routes remain after `wait` seconds; the drain then stays."""
-        target = _target(server, service, vip, node, local)
-        reply = await self._override("drain", target, seconds=seconds, reason=reason, force=force)
+        target = _override_target(server, service, vip, node, local)
+        reply = await self._create_override("drain", target, seconds=seconds, reason=reason, force=force)
         given = {**target, "seconds": seconds, "reason": reason, "force": force}
         lines = [*overrides.result_lines(reply), *overrides.reach_lines(reply, "drain", given)]
         if wait:
@@ -225,11 +225,11 @@ class Control:
         """Drain during an `async with` block, with the arguments of `drain`. Leaving the block ends this
         drain and no other override. After an exception or a cancellation the drain stays, because the work is
         not done."""
-        target = _target(server, service, vip, node, local)
+        target = _override_target(server, service, vip, node, local)
         # The daemon keeps one override for each reason. A unique reason keeps this drain apart from all
         # others.
         own_reason = f"{reason} ({secrets.token_hex(4)})"
-        reply = await self._override(
+        reply = await self._create_override(
             "drain", target, seconds=seconds, reason=own_reason, force=force, keep_others=True
         )
         try:
@@ -259,7 +259,7 @@ class Control:
         reason: str | None = None,
     ) -> None:
         """End an override as `keepalive-ctl undrain` does. With `reason`, end only the override with it."""
-        await self._end(_target(server, service, vip, node, local), reason=reason)
+        await self._delete_override(_override_target(server, service, vip, node, local), reason=reason)
 
     async def weight(
         self,
@@ -273,8 +273,10 @@ class Control:
         force: bool = False,
     ) -> None:
         """Override the weight of a real server until `enable`."""
-        target = _target(server, service, vip=None, node=False, local=local)
-        await self._override("weight", target, weight=weight, seconds=seconds, reason=reason, force=force)
+        target = _override_target(server, service, vip=None, node=False, local=local)
+        await self._create_override(
+            "weight", target, weight=weight, seconds=seconds, reason=reason, force=force
+        )
 
     async def disable(
         self,
@@ -287,24 +289,26 @@ class Control:
         force: bool = False,
     ) -> None:
         """Take a real server out of the table, which ends its connections. `enable` puts it back."""
-        target = _target(server, service, vip=None, node=False, local=local)
-        await self._override("disable", target, seconds=seconds, reason=reason, force=force)
+        target = _override_target(server, service, vip=None, node=False, local=local)
+        await self._create_override("disable", target, seconds=seconds, reason=reason, force=force)
 
     async def enable(
         self, server: str, *, service: str | None = None, local: bool = False, reason: str | None = None
     ) -> None:
         """End an override as `keepalive-ctl enable` does. With `reason`, end only the override with it."""
-        await self._end(
-            _target(server, service, vip=None, node=False, local=local), reason=reason, prefer="disable"
+        await self._delete_override(
+            _override_target(server, service, vip=None, node=False, local=local),
+            reason=reason,
+            prefer="disable",
         )
 
-    async def _override(self, action: str, target: Row, *, force: bool, **more: object) -> Row:
+    async def _create_override(self, action: str, target: Row, *, force: bool, **more: object) -> Row:
         reply = await self._connection.post(
             "/v1/overrides", action=action, **target, force=force or None, **more
         )
         return dict(reply)
 
-    async def _end(self, target: Row, **query: object) -> None:
+    async def _delete_override(self, target: Row, **query: object) -> None:
         """Delete an override. It is no error if the real server exists and has no override.
 
         It is an error if `reason` matches none of the server's overrides, because the caller would believe
@@ -349,15 +353,17 @@ def _require_runnable_checks(row: Row) -> None:
         raise KeepaliveError(f"{row['server']} of {row['service']} has no check that could pass")
 
 
-def _target(server: str | None, service: str | None, vip: str | None, node: bool, local: bool) -> Row:
+def _override_target(
+    server: str | None, service: str | None, vip: str | None, node: bool, local: bool
+) -> Row:
     """Return the API parameters that select what an override applies to."""
     if sum(map(bool, (server, vip, node))) != 1:
         raise TypeError("give exactly one of `server`, `vip` and `node`")
     return {"server": server, "service": service, "vip": vip, "node": node or None, "local": local or None}
 
 
-def _not_found(message: str, meant: str | None = None) -> RequestRejected:
-    hint = f"did you mean `{meant}`?" if meant else ""
+def _not_found(message: str, suggestion: str | None = None) -> RequestRejected:
+    hint = f"did you mean `{suggestion}`?" if suggestion else ""
     return RequestRejected(NOT_FOUND, {"code": "not-found", "message": message, "hint": hint})
 
 

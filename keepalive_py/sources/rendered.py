@@ -126,15 +126,15 @@ class Rendered:
 
     def mapped(self, diagnostics: Iterable[Diagnostic]) -> tuple[Diagnostic, ...]:
         """Point the diagnostics to the template instead of the rendered text."""
-        return tuple(map(self._mapped, diagnostics))
+        return tuple(map(self._map_to_template, diagnostics))
 
-    def _mapped(self, diagnostic: Diagnostic) -> Diagnostic:
+    def _map_to_template(self, diagnostic: Diagnostic) -> Diagnostic:
         subject = diagnostic.subject
         if subject is None:
             return diagnostic
         notes = diagnostic.notes
         if subject.file == self.main:
-            line = self._line(subject.line).strip()
+            line = self._rendered_line(subject.line).strip()
             shown = HIDDEN if diagnostic.is_secret or has_secret(line) else line
             notes = (*notes, f"line {subject.line} of the rendered text: {shown}")
         context = None if diagnostic.context is None else self.place(diagnostic.context)
@@ -159,6 +159,6 @@ class Rendered:
         start = len(text) - len(text.lstrip())
         return Span(Origin(file), number, start + 1, max(len(text.rstrip()), start) + 1)
 
-    def _line(self, number: int) -> str:
+    def _rendered_line(self, number: int) -> str:
         lines = self.text.split("\n")
         return lines[number - 1] if 0 < number <= len(lines) else ""

@@ -9,7 +9,7 @@ A template is rendered up to three times:
 
     environment              purpose
     _Environment             the text
-    _MarkedEnvironment       the template's line for each line of the text, by a mark before each output
+    _PositionsEnvironment    the template's line for each line of the text, by a mark before each output
     _EmptyValuesEnvironment  where an empty value has become the word None; only if the text has that word
 
 Diagnostics point to the line of the template. Where the marks would change the result (a template that
@@ -64,7 +64,7 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
     try:
         variables = {"registered": pools, **values_of(values, schema_of(template), warn), "node": node}
         result.text = renderer.run(variables)
-        result.places = renderer.places(variables, result.text)
+        result.places = renderer.line_positions(variables, result.text)
         _check_characters(result)
         # An empty value may have been rendered as the word None. A further rendering finds out where.
         if "none" in result.text.lower():
@@ -100,20 +100,20 @@ class _Renderer:
         self.template = template
         self.files: list[str] = []
         self.plain = _Environment(self)
-        self.marked = _MarkedEnvironment(self)
+        self.marked = _PositionsEnvironment(self)
 
     def run(self, values: Mapping[str, Any], environment: _Environment | None = None) -> str:
         """Raises TemplateError."""
         environment = environment or self.plain
-        environment.end = time.monotonic() + RENDER_TIMEOUT
+        environment.deadline = time.monotonic() + RENDER_TIMEOUT
         try:
             template = environment.get_template(os.path.basename(self.template))
-            return _limited(template.generate(values), self.template)
+            return _join_within_limit(template.generate(values), self.template)
         except jinja2.TemplateNotFound as error:
             # Record the missing file too, so that it is watched and its creation is noticed.
             if error.name:
                 self.files.append(os.path.join(os.path.dirname(self.template), error.name))
-            raise TemplateError(f"there is no template {error.name}", *self.place_of(error)) from None
+            raise TemplateError(f"there is no template {error.name}", *self.position_of(error)) from None
         except jinja2.TemplateSyntaxError as error:
             file = error.filename or self.template
             raise TemplateError(error.message or "is no template", file, error.lineno) from None
@@ -122,10 +122,10 @@ class _Renderer:
         except (TemplateError, MemoryError):
             raise
         except Exception as error:  # whatever an expression of the template raises
-            file, line = self.place_of(error)
+            file, line = self.position_of(error)
             raise TemplateError(_describe(error), file, line) from None
 
-    def place_of(self, error: BaseException) -> tuple[str, int | None]:
+    def position_of(self, error: BaseException) -> tuple[str, int | None]:
         """Return the template and line where an error arose. Jinja2 puts them into the traceback."""
         position: tuple[str, int | None] = (self.template, None)
         trace = error.__traceback__
@@ -136,7 +136,7 @@ class _Renderer:
             trace = trace.tb_next
         return position
 
-    def places(self, values: Mapping[str, Any], text: str) -> list[SourceLine | None]:
+    def line_positions(self, values: Mapping[str, Any], text: str) -> list[SourceLine | None]:
         """Find the position in the template for each line of `text`; [] if it cannot be found."""
         try:
             marked = self.run(values, self.marked)
@@ -144,7 +144,7 @@ class _Renderer:
             return []
         if MARK.sub("", marked) != text:
             return []
-        return list(_places(marked, self.marked.names))
+        return list(_line_positions(marked, self.marked.template_names))
 
 
 def _describe(error: Exception) -> str:
@@ -153,7 +153,7 @@ def _describe(error: Exception) -> str:
     return f"{type(error).__name__}: {error}"
 
 
-def _limited(pieces: Iterator[str], file: str) -> str:
+def _join_within_limit(pieces: Iterator[str], file: str) -> str:
     output: list[str] = []
     size = 0
     for piece in pieces:
@@ -164,7 +164,7 @@ def _limited(pieces: Iterator[str], file: str) -> str:
     return "".join(output)
 
 
-def _places(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
+def _line_positions(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
     """Yield the position in the template for each line of the marked output.
 
     - It is normally the mark of the line's first piece that is not blank, or else the line's first mark.
@@ -237,7 +237,7 @@ class _Environment(ImmutableSandboxedEnvironment):
         )
         self.filters.update(FILTERS)
         self.tests["service_name"] = lambda text: NAME.fullmatch(str(text)) is not None
-        self.end = math.inf  # when rendering is given up, in seconds of `time.monotonic`
+        self.deadline = math.inf  # when rendering is given up, in seconds of `time.monotonic`
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
         """Parse a template, and insert a call of `check_time` into each loop and macro.
@@ -268,7 +268,7 @@ class _Environment(ImmutableSandboxedEnvironment):
 
     def check_time(self) -> None:
         """Raise if rendering has taken too long. Each iteration of a loop and each macro calls this."""
-        if time.monotonic() > self.end:
+        if time.monotonic() > self.deadline:
             raise jinja2.TemplateRuntimeError(f"takes more than {RENDER_TIMEOUT:g} s")
 
 
@@ -287,16 +287,16 @@ class _EmptyValuesEnvironment(_Environment):
         return tree
 
 
-class _MarkedEnvironment(_Environment):
+class _PositionsEnvironment(_Environment):
     """An environment whose output has marks with the position in the template."""
 
     def __init__(self, renderer: _Renderer) -> None:
         super().__init__(renderer)
-        self.names: list[str] = []
+        self.template_names: list[str] = []
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
         tree = super()._parse(source, name, filename)
-        self.names.append(filename or name or "")
+        self.template_names.append(filename or name or "")
         for output in tree.find_all(nodes.Output):
             marked_nodes: list[nodes.Expr] = []
             for node in output.nodes:
@@ -306,7 +306,7 @@ class _MarkedEnvironment(_Environment):
 
     def _with_marks(self, node: nodes.Expr) -> Iterator[nodes.Expr]:
         """Yield the node with a mark before it. Literal text gets a mark at the start of each line."""
-        template_index = len(self.names) - 1
+        template_index = len(self.template_names) - 1
         line = node.lineno
         if not isinstance(node, nodes.TemplateData):
             yield nodes.TemplateData(f"{BEGIN}{template_index},{line}{END}", lineno=line)

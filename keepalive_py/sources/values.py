@@ -40,7 +40,7 @@ def schema_of(template: str) -> dict[str, Any] | None:
         return None
     lines_before = text.count("\n", 0, match.start())
     # The padding makes the line numbers in YAML's errors those of the template.
-    schema = _yaml("\n" * lines_before + match[1], template, yaml.BaseLoader)
+    schema = _load_yaml("\n" * lines_before + match[1], template, yaml.BaseLoader)
     if not isinstance(schema, dict):
         raise TemplateError("a schema must be names with their types", template, lines_before + 1)
     return schema
@@ -61,10 +61,10 @@ def values_of(
         if schema is None:
             return values
         # These keys are passed on unchecked, because the schema would report them as unknown.
-        others = {key: values.pop(key) for key in _other_keys(values, schema, text)}
-        return {**others, **checked(values, schema, warnings)}
+        exempt = {key: values.pop(key) for key in _keys_exempt_from_schema(values, schema, text)}
+        return {**exempt, **checked(values, schema, warnings)}
     except WrongValue as error:
-        raise TemplateError(str(error), path, *_position(_nodes(text), error.path)) from None
+        raise TemplateError(str(error), path, *_position(_yaml_tree(text), error.path)) from None
     except TemplateError as error:
         if path.endswith(".toml"):
             raise TemplateError("values must be YAML or JSON, not TOML", path) from None
@@ -72,7 +72,7 @@ def values_of(
             raise TemplateError(f"{error.summary}; {hint}", path, error.line, error.column) from None
         raise
     finally:  # an error must not hide the warnings
-        nodes = _nodes(text) if warnings else None
+        nodes = _yaml_tree(text) if warnings else None
         for warning in _limit_warnings(warnings):
             warn(TemplateError(str(warning), path, *_position(nodes, warning.path)))
 
@@ -92,7 +92,7 @@ def _limit_warnings(warnings: list[WrongValue]) -> list[WrongValue]:
 
 
 def _parse(text: str, path: str, loader: type[Any]) -> dict[str, Any]:
-    values = _json(text, path) if path.endswith(".json") else _yaml(text, path, loader)
+    values = _load_json(text, path) if path.endswith(".json") else _load_yaml(text, path, loader)
     if values in (None, ""):
         return {}
     if not isinstance(values, dict) or not all(isinstance(name, str) for name in values):
@@ -100,7 +100,7 @@ def _parse(text: str, path: str, loader: type[Any]) -> dict[str, Any]:
     return values
 
 
-def _other_keys(values: dict[str, Any], schema: dict[str, Any], text: str) -> set[str]:
+def _keys_exempt_from_schema(values: dict[str, Any], schema: dict[str, Any], text: str) -> set[str]:
     """Return the keys at the top that are meant for another bundled template, or that hold YAML anchors."""
     unknown = values.keys() - keys_of(schema).keys()
     if not unknown:
@@ -108,14 +108,14 @@ def _other_keys(values: dict[str, Any], schema: dict[str, Any], text: str) -> se
     shared: set[str] = set()
     for file in Path(BUNDLED).glob("*.j2"):
         shared.update(keys_of(schema_of(str(file)) or {}))
-    for key, value in getattr(_nodes(text), "value", ()):
+    for key, value in getattr(_yaml_tree(text), "value", ()):
         # The value defines a YAML anchor (`&name`), so its key may exist only to be referred to.
         if re.search(r"(^|[\s\[,])&\w", text[value.start_mark.index : value.end_mark.index]):
             shared.add(key.value)
     return unknown & shared
 
 
-def _nodes(text: str) -> Any:
+def _yaml_tree(text: str) -> Any:
     """Return the YAML node tree, which has the positions of keys, or None if the text is not YAML.
 
     This also works for JSON, which is valid YAML once its tabs are replaced.
@@ -153,28 +153,28 @@ def text_of(path: str) -> str:
             texts[path] = clean_text(content_of(path))
         return texts[path]
     except (OSError, UnicodeDecodeError) as error:
-        raise TemplateError(_unread(error), path) from None
+        raise TemplateError(_describe_read_error(error), path) from None
 
 
-def _unread(error: OSError | UnicodeDecodeError) -> str:
+def _describe_read_error(error: OSError | UnicodeDecodeError) -> str:
     if isinstance(error, OSError):
         return f"cannot be read: {error.strerror}"
     return f"is not {error.encoding.upper()} at byte {error.start}"
 
 
-def _json(text: str, path: str) -> Any:
-    def distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+def _load_json(text: str, path: str) -> Any:
+    def refuse_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
         counts = Counter(name for name, _ in pairs)
         twice = next((name for name, count in counts.items() if count > 1), None)
         if twice is not None:
             # `json` cannot tell the line of the duplicate. The YAML loader reads JSON too, and raises an
             # error with the line. The error below is the fallback.
-            _yaml(text, path, _Loader)
+            _load_yaml(text, path, _Loader)
             raise TemplateError(f"`{twice}` is there twice", path)
         return dict(pairs)
 
     try:
-        return json.loads(text, object_pairs_hook=distinct)
+        return json.loads(text, object_pairs_hook=refuse_duplicates)
     except json.JSONDecodeError as error:
         raise TemplateError(f"is not JSON: {error.msg}", path, error.lineno, error.colno) from None
     except ValueError as error:  # an integer that is too long
@@ -183,14 +183,14 @@ def _json(text: str, path: str) -> Any:
         raise TemplateError("is nested too deeply", path) from None
 
 
-def _yaml(text: str, path: str, loader: type[Any]) -> Any:
+def _load_yaml(text: str, path: str, loader: type[Any]) -> Any:
     try:
         return yaml.load(text, loader)  # noqa: S506  a safe loader
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         line, column = (mark.line + 1, mark.column + 1) if mark is not None else (None, 1)
         problem = error.problem or error.context
-        summary = f"{problem}" if isinstance(error, _WrongValue) else f"is not YAML: {problem}"
+        summary = f"{problem}" if isinstance(error, _UnusableYaml) else f"is not YAML: {problem}"
         raise TemplateError(summary, path, line, column) from None
     except yaml.YAMLError as error:
         raise TemplateError(f"is not YAML: {error}", path) from None
@@ -198,7 +198,7 @@ def _yaml(text: str, path: str, loader: type[Any]) -> Any:
         raise TemplateError("is nested too deeply", path) from None
 
 
-class _WrongValue(yaml.constructor.ConstructorError):
+class _UnusableYaml(yaml.constructor.ConstructorError):
     """Valid YAML with a value that cannot be used."""
 
 
@@ -214,7 +214,7 @@ def _count_values(node: yaml.Node, counts: dict[int, int]) -> int:
         inner = chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
         counts[id(node)] += sum(_count_values(child, counts) for child in inner)
         if counts[id(node)] > MAX_VALUES:
-            raise _WrongValue(None, None, f"stands for more than {MAX_VALUES} values", node.start_mark)
+            raise _UnusableYaml(None, None, f"stands for more than {MAX_VALUES} values", node.start_mark)
     return counts[id(node)]
 
 
@@ -231,14 +231,14 @@ class _Loader(yaml.SafeLoader):
         except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError):
             # Raised by the constructors for text that only looks like a date or a number.
             kind = node.tag.rpartition(":")[2]
-            raise _WrongValue(None, None, f"this is no {kind}", node.start_mark) from None
+            raise _UnusableYaml(None, None, f"this is no {kind}", node.start_mark) from None
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
         seen: set[Any] = set()
         for key, _ in node.value:
             if isinstance(key, yaml.ScalarNode) and key.value != "<<":
                 if key.value in seen:
-                    raise _WrongValue(None, None, f"`{key.value}` is there twice", key.start_mark)
+                    raise _UnusableYaml(None, None, f"`{key.value}` is there twice", key.start_mark)
                 seen.add(key.value)
         return super().construct_mapping(node, deep)
 

@@ -53,9 +53,9 @@ def _matching(pattern: str) -> Callable[[str], str | None]:
     return lambda text: text if re.fullmatch(pattern, text, re.ASCII) else None
 
 
-def _number(most: int, fraction: str = "") -> Callable[[str], float | None]:
+def _number(maximum: int, fraction: str = "") -> Callable[[str], float | None]:
     def parse(text: str) -> float | None:
-        if not re.fullmatch(f"[0-9]+{fraction}", text) or float(text) > most:
+        if not re.fullmatch(f"[0-9]+{fraction}", text) or float(text) > maximum:
             return None
         return float(text) if "." in text else int(text)
 
@@ -122,15 +122,17 @@ def checked(value: Any, schema: Any, warnings: list[WrongValue], path: KeyPath =
     if value is None or value == "":
         raise WrongValue(path, "is empty")
     if isinstance(schema, dict):
-        return _mapping(value, schema, warnings, path)
+        return _check_mapping(value, schema, warnings, path)
     if isinstance(schema, list) and schema:
         if not isinstance(value, list):
             raise WrongValue(path, "must be a list, such as [a, b]")
         return [checked(entry, schema[0], warnings, (*path, index)) for index, entry in enumerate(value)]
-    return _scalar(value, [word.strip() for word in str(schema).split("|")], warnings, path)
+    return _check_scalar(value, [word.strip() for word in str(schema).split("|")], warnings, path)
 
 
-def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], path: KeyPath) -> dict[str, Any]:
+def _check_mapping(
+    value: Any, schema: dict[str, Any], warnings: list[WrongValue], path: KeyPath
+) -> dict[str, Any]:
     known = keys_of(schema)
     if not isinstance(value, dict):
         raise WrongValue(path, f"must have keys with values: {', '.join(known)}")
@@ -179,7 +181,7 @@ def _require_keys(
         raise WrongValue((*path, alternatives[0]), "is missing")
 
 
-def _scalar(value: Any, alternatives: list[str], warnings: list[WrongValue], path: KeyPath) -> Any:
+def _check_scalar(value: Any, alternatives: list[str], warnings: list[WrongValue], path: KeyPath) -> Any:
     if isinstance(value, bool) and "boolean" in alternatives:
         return value
     if isinstance(value, str | int | float) and not isinstance(value, bool):

@@ -82,7 +82,7 @@ class ApplicationServer(Server):
         """Copy the response to the client. Until its first byte, the client counts as waiting for time to
         pass.
         """
-        with self._keeping_waiting(writer):
+        with self._withholding_reply(writer):
             data = await response.read(CHUNK_SIZE)
         while data and not writer.is_closing():
             writer.write(data)

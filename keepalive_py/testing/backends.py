@@ -46,25 +46,28 @@ class Target(NamedTuple):
 class Backend:
     """A test server that replaces one target, with what the kit knows about it.
 
-    - `is_ours`: the kit has created the server, so it speaks neither TLS nor the PROXY protocol.
-    - `derived`: the answers that the kit derived from the checks; None if the test has chosen the content.
+    - `is_kit_default`: the kit has created the server, so it speaks neither TLS nor the PROXY protocol.
+    - `derived_answers`: the answers that the kit derived from the checks; None if the test has chosen the
+      content.
     - `protocol`: set only for a `DescribedServer`.
     - `authority`: the file that verifies a described server's certificate, if the kit has created that.
     """
 
-    def __init__(self, server: Server, *, is_ours: bool, derived: dict[str, Answer] | None = None) -> None:
+    def __init__(
+        self, server: Server, *, is_kit_default: bool, derived_answers: dict[str, Answer] | None = None
+    ) -> None:
         self.server = server
-        self.is_ours = is_ours
-        self.derived = derived
+        self.is_kit_default = is_kit_default
+        self.derived_answers = derived_answers
         self.protocol = ""
         self.authority: str | None = None
 
     @property
-    def has_content(self) -> bool:
+    def has_custom_pages(self) -> bool:
         """Whether the test has decided what the pages contain, so that they are not those that the kit
         derived.
         """
-        return self.server.answers != self.derived
+        return self.server.answers != self.derived_answers
 
 
 class Backends:
@@ -76,16 +79,16 @@ class Backends:
     """
 
     def __init__(self, chosen: BackendChoice | Mapping[str, BackendChoice] | None = None) -> None:
-        self._is_complete = chosen is not None
-        self._common: BackendChoice | None = None
-        self._named: Mapping[str, BackendChoice] = {}
+        self._redirects_loopback = chosen is not None
+        self._choice_for_all: BackendChoice | None = None
+        self._choice_by_name: Mapping[str, BackendChoice] = {}
         if isinstance(chosen, Server) or is_application(chosen):  # an aiohttp application is a Mapping too
-            self._common = chosen
+            self._choice_for_all = chosen
         elif isinstance(chosen, Mapping):
-            self._named = {_without_protocol(name): choice for name, choice in chosen.items()}
+            self._choice_by_name = {_without_protocol(name): choice for name, choice in chosen.items()}
         elif chosen is not None:
             raise TypeError("`backends` is no scripted server and no application of aiohttp or ASGI")
-        for name, choice in self._named.items():
+        for name, choice in self._choice_by_name.items():
             if not isinstance(choice, Server) and not is_application(choice):
                 raise TypeError(
                     f"the backend for {name} is no scripted server and no application of aiohttp or ASGI"
@@ -95,12 +98,12 @@ class Backends:
         # `blackhole`. At the backend itself, the kernel would retransmit the SYN in real time, and could
         # connect at an arbitrary virtual time once the backend serves again.
         self.blackhole: Server | None = None
-        self._by_server: dict[str, list[Target]] = {}  # by the name of the real server
+        self._targets_by_server: dict[str, list[Target]] = {}  # by the name of the real server
         self._runners: dict[int, web.AppRunner] = {}  # by the id of the application
         # Tells whether a MISC_CHECK is mocked. `SimulatedHost` replaces it with `MockScripts.is_wanted`.
         self.wants_mock: Callable[[RealServer, MiscCheck], bool] = lambda rs, check: False
 
-    def _checks(self, config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
+    def _checks_needing_backend(self, config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
         """Yield each check that needs a backend, with the endpoint of its real server.
 
         A mocked script uses the backend of another check of its server. If there is none, it gets a backend
@@ -118,12 +121,12 @@ class Backends:
         """Raise LookupError if the test has given a backend for a server that no check goes to."""
         known: set[str] = set()
         for config in configs:
-            for server, check in self._checks(config):
-                known.update(_names(server, check))
+            for server, check in self._checks_needing_backend(config):
+                known.update(_backend_names(server, check))
             for vs in config.virtual_servers:
                 for pool in pools_of(vs):
-                    known.update(name for name in self._named if _may_join(pool, name))
-        if unused := self._named.keys() - known:
+                    known.update(name for name in self._choice_by_name if _may_join(pool, name))
+        if unused := self._choice_by_name.keys() - known:
             listed = ", ".join(sorted(name for name in known if name.rpartition(":")[2].isdecimal()))
             raise LookupError(
                 f"backends: no check goes to {', '.join(sorted(unused))}; checked: {listed or 'none'}"
@@ -134,29 +137,31 @@ class Backends:
         # Backends belong to the test, so they are created outside the daemon's sandbox.
         with inside(None):
             # The first check of a target creates its backend, so the order decides the backend's protocol.
-            for server, check in sorted(self._checks(config), key=lambda pair: _precedence(pair[1])):
+            for server, check in sorted(
+                self._checks_needing_backend(config), key=lambda pair: _protocol_precedence(pair[1])
+            ):
                 await self._provide_backend(server, check, sandbox)
 
     async def _provide_backend(self, server: Endpoint, check: NetworkCheckConfig, sandbox: Sandbox) -> None:
         target = target_of(check)
-        if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
+        if check.KIND == "PING_CHECK" and self.at_address(target.endpoint.address):
             return  # a ping can use any backend of its host
         if target not in self._backends:
             named = self._named_choice(server, check)
-            if named is None and self._is_real(check, sandbox):
+            if named is None and self._goes_to_real_address(check, sandbox):
                 return
             await self._open_blackhole()
             self._backends[target] = await self._create(check, named)
-        server_targets = self._by_server.setdefault(str(server), [])
+        server_targets = self._targets_by_server.setdefault(str(server), [])
         if target not in server_targets:
             server_targets.append(target)
         _derive_answers(self._backends[target], check)
 
     def _named_choice(self, server: Endpoint, check: NetworkCheckConfig) -> BackendChoice | None:
         """Return the backend that the test has given for this check by name, if any."""
-        for name in _names(server, check):
-            if name in self._named:
-                return self._named[name]
+        for name in _backend_names(server, check):
+            if name in self._choice_by_name:
+                return self._choice_by_name[name]
         return None
 
     async def _open_blackhole(self) -> None:
@@ -164,30 +169,30 @@ class Backends:
             self.blackhole = Server()
             await self.blackhole.blackhole()
 
-    def _is_real(self, check: NetworkCheckConfig, sandbox: Sandbox) -> bool:
+    def _goes_to_real_address(self, check: NetworkCheckConfig, sandbox: Sandbox) -> bool:
         """Tell whether a check goes to its configured address instead of a backend."""
         address = check.target.address
         port = check.target.port
-        if address.is_loopback and not self._is_complete:
+        if address.is_loopback and not self._redirects_loopback:
             return True
         return sandbox.may_reach(str(address), port) or (
-            check.PORTLESS and sandbox.is_named(str(address), None)
+            check.PORTLESS and sandbox.is_in_reach(str(address), None)
         )
 
     async def _create(self, check: NetworkCheckConfig, named: BackendChoice | None) -> Backend:
         kind = server_kind(type(check))
         name = str(check.target)
-        choice = self._common if named is None else named
+        choice = self._choice_for_all if named is None else named
         is_datagram = kind in DATAGRAM_KINDS
         if isinstance(choice, Server) and isinstance(choice, DatagramServer) == is_datagram:
-            return Backend(choice, is_ours=False)
+            return Backend(choice, is_kit_default=False)
         raise_descriptor_limit()
         if is_application(choice) and kind in ("http", "tcp"):
-            backend = Backend(ApplicationServer(await self._handlers_of(choice), name), is_ours=True)
+            backend = Backend(ApplicationServer(await self._handlers_of(choice), name), is_kit_default=True)
         else:
             server_class = DatagramServer if is_datagram else Server
             server = server_class(kind=kind, name=name)
-            backend = Backend(server, is_ours=True, derived=dict(server.answers))
+            backend = Backend(server, is_kit_default=True, derived_answers=dict(server.answers))
         await backend.server.serve()
         return backend
 
@@ -199,29 +204,29 @@ class Backends:
         assert runner.server is not None
         return runner.server
 
-    def of_check(self, check: NetworkCheckConfig) -> Backend | None:
+    def for_check(self, check: NetworkCheckConfig) -> Backend | None:
         """Return the backend of a check. A ping gets any backend of its host, preferably one that answers."""
         if check.KIND == "PING_CHECK":
-            backends = self.of_host(check.target.address)
+            backends = self.at_address(check.target.address)
             for backend in backends:
                 if backend.server.behaviour != "blackhole":
                     return backend
             return backends[0] if backends else None
         return self._backends.get(target_of(check))
 
-    def of_server(self, endpoint: Endpoint) -> Backend | None:
+    def for_server(self, endpoint: Endpoint) -> Backend | None:
         """Return the backend whose behaviour decides the result of a server's mocked script, or None."""
-        own = (Target(endpoint, is_datagram=False), Target(endpoint, is_datagram=True))
-        for target in (*own, *self._by_server.get(str(endpoint), ())):
+        direct_targets = (Target(endpoint, is_datagram=False), Target(endpoint, is_datagram=True))
+        for target in (*direct_targets, *self._targets_by_server.get(str(endpoint), ())):
             if target in self._backends:
                 return self._backends[target]
-        return self._without_own_backend(endpoint)
+        return self._fallback_backend(endpoint)
 
-    def _without_own_backend(self, endpoint: Endpoint) -> Backend | None:
+    def _fallback_backend(self, endpoint: Endpoint) -> Backend | None:
         """A server with only a PING_CHECK shares the backend of its host."""
-        return next(iter(self.of_host(endpoint.address)), None)
+        return next(iter(self.at_address(endpoint.address)), None)
 
-    def of_host(self, address: Address) -> list[Backend]:
+    def at_address(self, address: Address) -> list[Backend]:
         """Return the TCP backends that replace targets at this address."""
         return [
             backend
@@ -233,13 +238,15 @@ class Backends:
         """Return the backend at ADDRESS:PORT, or else the one that the checks of this real server go to.
         Raises LookupError."""
         protocol, _, endpoint = canonical(name).rpartition(" ")
-        name = table_name(endpoint, {*self._by_server, *(str(target.endpoint) for target in self._backends)})
+        name = table_name(
+            endpoint, {*self._targets_by_server, *(str(target.endpoint) for target in self._backends)}
+        )
         at_name = [target for target in self._backends if str(target.endpoint) == name]
 
         def has_other_protocol(target: Target) -> bool:
             return bool(protocol) and target.is_datagram != (protocol == "UDP")
 
-        for targets in (at_name, self._by_server.get(name, [])):
+        for targets in (at_name, self._targets_by_server.get(name, [])):
             for target in sorted(targets, key=has_other_protocol):
                 backend = self._backends[target]
                 if kind in (None, backend.protocol or backend.server.kind):
@@ -260,7 +267,7 @@ class Backends:
 
     async def aclose(self) -> None:
         for backend in self._backends.values():
-            if backend.is_ours:
+            if backend.is_kit_default:
                 await backend.server.aclose()
         if self.blackhole is not None:
             await self.blackhole.aclose()
@@ -279,19 +286,19 @@ def _may_join(pool: DnsPool, name: str) -> bool:
     return address is not None and pool.allows(address)
 
 
-def is_spoken(protocol: str) -> bool:
+def kit_speaks(protocol: str) -> bool:
     """Tell whether a scripted server speaks a protocol. For other protocols a test sets only the outcome."""
     return protocol in DIALOGUES or protocol in DATAGRAM_KINDS
 
 
 def server_kind(check: type[NetworkCheckConfig]) -> str:
     """Return the kind of scripted server that a kind of check gets by default."""
-    if is_spoken(check.server_protocol()):
+    if kit_speaks(check.server_protocol()):
         return check.server_protocol()
     return "udp" if check.OVER_UDP else "http"
 
 
-def _precedence(check: NetworkCheckConfig) -> int:
+def _protocol_precedence(check: NetworkCheckConfig) -> int:
     """Return a sort key. Of several checks with one target, the most demanding comes first, and decides the
     kind of server.
     """
@@ -300,7 +307,7 @@ def _precedence(check: NetworkCheckConfig) -> int:
         return 4
     if protocol in ("tcp", "udp"):
         return 3
-    if not is_spoken(protocol):
+    if not kit_speaks(protocol):
         return 2
     return 0 if protocol == "http" else 1
 
@@ -309,14 +316,14 @@ def target_of(check: NetworkCheckConfig) -> Target:
     return Target(check.target, check.OVER_UDP)
 
 
-def _names(server: Endpoint, check: NetworkCheckConfig) -> tuple[str, ...]:
+def _backend_names(server: Endpoint, check: NetworkCheckConfig) -> tuple[str, ...]:
     """Return what a test can call the backend of a check, the most exact name first."""
     return str(check.target), str(server), str(check.target.address), str(server.address)
 
 
 def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
     """Give a default backend the answers that pass a check, unless the test has set others."""
-    if backend.derived is None or backend.has_content:
+    if backend.derived_answers is None or backend.has_custom_pages:
         return
     answers = backend.server.answers
     if isinstance(check, HttpCheckConfig):
@@ -330,7 +337,7 @@ def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
         if expected:
             padded = expected.ljust(check.min_reply_length, b"\0")
             answers[""] = Answer(body=padded[: check.max_reply_length])
-    backend.derived = dict(answers)
+    backend.derived_answers = dict(answers)
 
 
 def raise_descriptor_limit() -> None:

@@ -61,7 +61,7 @@ class SimulatedClients:
             self._changed_at = clock()
         await asyncio.sleep(POLL_INTERVAL)
         waiting = {}
-        for target, server in self._served():
+        for target, server in self._servers_with_weight():
             # Begin with one completed connection, as of a server that has worked before its fault.
             if target not in self._begun:
                 self._begun[target] = self._completed[target] = 1
@@ -72,16 +72,16 @@ class SimulatedClients:
                 self._completed[target] += 1
         return waiting
 
-    def _served(self) -> Iterator[tuple[Target, Endpoint]]:
+    def _servers_with_weight(self) -> Iterator[tuple[Target, Endpoint]]:
         """Yield the observer's target and the endpoint of each real server that has a weight."""
         for service in self._members.services:
-            own = [member.addresses.first for member in service.members if member.addresses]
+            virtual_addresses = [member.addresses.first for member in service.members if member.addresses]
             if service.vs.endpoint:
-                own.append(service.vs.endpoint.address)
+                virtual_addresses.append(service.vs.endpoint.address)
             for server in service.servers:
                 _, weight = shown(service, server)
                 if weight:
-                    yield _observer_target(service, server.rs, own), server.rs.endpoint
+                    yield _observer_target(service, server.rs, virtual_addresses), server.rs.endpoint
 
     def counts(self, target: Target) -> Counts:
         return Counts(self._begun[target], self._completed[target])

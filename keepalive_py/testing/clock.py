@@ -62,10 +62,10 @@ class VirtualClock:
         self.busy: list[Busy] = []
         self.before_close: list[Callable[[], Awaitable[None]]] = []  # see `aclose`
         self.driver: asyncio.Task[Any] | None = None  # the task of the test
-        self._timed_out: set[Hashable] = set()  # work in progress that is no longer waited for
-        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []  # a heap, by time and `_count`
-        self._count = 0
-        self._call_at: Callable[..., asyncio.TimerHandle] = loop.call_at
+        self._abandoned_work: set[Hashable] = set()  # work in progress that is no longer waited for
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []  # a heap, by time and `_timer_count`
+        self._timer_count = 0
+        self._real_call_at: Callable[..., asyncio.TimerHandle] = loop.call_at
         self._threads = Threads.of(loop)
         self._threads.is_inline = True
         # Patch the loop. These instance attributes shadow its methods until `close` deletes them.
@@ -134,7 +134,7 @@ class VirtualClock:
             has_threads = not in_progress.isdisjoint(self._threads.pending)
             timeout = thread_timeout if has_threads else IDLE_TIMEOUT
             if time.monotonic() - began > timeout:
-                self._timed_out |= in_progress
+                self._abandoned_work |= in_progress
                 return
             time.sleep(POLL_INTERVAL)  # noqa: ASYNC251 - for the kernel and other processes
             await self._run_callbacks()
@@ -164,8 +164,8 @@ class VirtualClock:
         work: set[Hashable] = set(self._threads.pending)
         for busy in self.busy:
             work.update(busy())
-        self._timed_out &= work
-        return work - self._timed_out
+        self._abandoned_work &= work
+        return work - self._abandoned_work
 
     async def _run_callbacks(self) -> None:
         idle = 0
@@ -175,16 +175,16 @@ class VirtualClock:
 
     def _record_timer(self, when: float, callback: Callable[..., Any], *args: Any, **options: Any) -> Any:
         """Replaces `loop.call_at`. It also records the timer, so that `next_due` knows it."""
-        self._count += 1
-        handle = self._call_at(_Deadline(when, self._count), callback, *args, **options)
-        heapq.heappush(self._timers, (when, self._count, handle))
+        self._timer_count += 1
+        handle = self._real_call_at(_Deadline(when, self._timer_count), callback, *args, **options)
+        heapq.heappush(self._timers, (when, self._timer_count, handle))
         # This is the callback that `asyncio.sleep` schedules; its first argument is the sleep's future.
         is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
         if is_sleep and self.driver is not None and asyncio.current_task(self.loop) is self.driver:
-            self._watch_sleep(args[0])
+            self._fail_if_sleep_hangs(args[0])
         return handle
 
-    def _watch_sleep(self, sleep: asyncio.Future[None]) -> None:
+    def _fail_if_sleep_hangs(self, sleep: asyncio.Future[None]) -> None:
         """Fail a test that calls `asyncio.sleep` while nothing advances the clock, instead of letting it
         hang.
 

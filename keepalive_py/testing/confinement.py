@@ -65,8 +65,10 @@ class Confinement:
     def apply(self, config: Config) -> Config:
         # A rewriter that returns None removes its block.
         rewriters: dict[str, Callable[[Any], object]] = {
-            "bgp_announcer": self._announcer, "cluster": self._cluster, "control": self._control,
-        }  # fmt: skip
+            "bgp_announcer": self._confine_announcer,
+            "cluster": self._confine_cluster,
+            "control": self._confine_control,
+        }
 
         def rewrite(name: str, blocks: tuple[Any, ...]) -> tuple[Any, ...]:
             if name not in rewriters:
@@ -75,10 +77,14 @@ class Confinement:
 
         return replace(
             config,
-            global_defs=self._globals(config.global_defs),
+            global_defs=self._confine_globals(config.global_defs),
             ssl=config.ssl and self._client_certificate(config.ssl),
-            track_files={name: self._move(file, "path") for name, file in config.track_files.items()},
-            vrrp_instances={name: _with_keys(instance) for name, instance in config.vrrp_instances.items()},
+            track_files={
+                name: self._confine_paths(file, "path") for name, file in config.track_files.items()
+            },
+            vrrp_instances={
+                name: _with_derived_keys(instance) for name, instance in config.vrrp_instances.items()
+            },
             extensions={name: rewrite(name, blocks) for name, blocks in config.extensions.items()},
         )
 
@@ -91,7 +97,7 @@ class Confinement:
             return self._sandbox.owns_path(address)
         return self._sandbox.may_reach(*address)
 
-    def _move(self, block: Any, *fields: str) -> Any:
+    def _confine_paths(self, block: Any, *fields: str) -> Any:
         """Return a copy of a block in which the paths in these fields are confined."""
         paths = {name: getattr(block, name) for name in fields}
         return replace(block, **{name: str(self.path(path)) for name, path in paths.items() if path})
@@ -101,32 +107,32 @@ class Confinement:
         ca, certificate, key = (
             path and self._checkout.path(path) for path in (files.ca, files.certificate, files.key)
         )
-        written = filter(None, (files.certificate, files.key))
-        if not all(map(self._is_available, written)):
+        configured = filter(None, (files.certificate, files.key))
+        if not all(map(self._is_available, configured)):
             certificate = key = None
         return replace(files, ca=ca, certificate=certificate, key=key)
 
     def _is_available(self, path: str) -> bool:
         return self._sandbox.owns_path(path) or os.path.exists(self._checkout.path(path))
 
-    def _globals(self, settings: GlobalDefs) -> GlobalDefs:
+    def _confine_globals(self, settings: GlobalDefs) -> GlobalDefs:
         switches = () if self.may_reach_snmp(settings.snmp_socket) else SNMP_SWITCHES
         changes: dict[str, Any] = dict.fromkeys((*switches, "enable_dbus"), False)
-        moved: GlobalDefs = self._move(replace(settings, **changes), *GLOBAL_PATHS)
+        moved: GlobalDefs = self._confine_paths(replace(settings, **changes), *GLOBAL_PATHS)
         return moved
 
-    def _announcer(self, block: BgpAnnouncer) -> object:
+    def _confine_announcer(self, block: BgpAnnouncer) -> object:
         if block.state_directory == STATE_DIRECTORY:
             return replace(block, state_directory=str(self._directory / "announcer"))
-        return self._move(block, "state_directory")
+        return self._confine_paths(block, "state_directory")
 
-    def _cluster(self, block: Cluster) -> object:
+    def _confine_cluster(self, block: Cluster) -> object:
         # No member of etcd can be reached, so the start must not wait for one.
         if not any(may_reach_url(self._sandbox, url) for url in block.endpoints):
             block = replace(block, start_timeout=0.0)
-        return self._move(block, "config_file")
+        return self._confine_paths(block, "config_file")
 
-    def _control(self, block: ControlApi) -> object:
+    def _confine_control(self, block: ControlApi) -> object:
         """Return the block of the control API with a safe address, or None to remove it.
 
         An address that `reach` names stays. Otherwise a single daemon may listen on loopback, which also
@@ -134,7 +140,7 @@ class Confinement:
         """
         address = block.listen.address
         port = block.listen.port
-        if self._sandbox.is_named(str(address), port):
+        if self._sandbox.is_in_reach(str(address), port):
             return block
         if self._shares_loopback or not (address.is_loopback or address.is_unspecified):
             return None
@@ -148,7 +154,7 @@ def may_reach_url(sandbox: Sandbox, url: str) -> bool:
     return sandbox.may_reach(parts.hostname or "", parts.port or DEFAULT_PORTS.get(parts.scheme, 0))
 
 
-def _with_keys(instance: VrrpInstance) -> VrrpInstance:
+def _with_derived_keys(instance: VrrpInstance) -> VrrpInstance:
     """Replace each key file of `auth_hmac` with a key derived from its path, so that a test needs no secrets.
 
     Nodes that name the same file get the same key.

@@ -122,13 +122,13 @@ class Criteria:
     address: str | None = None
 
     @classmethod
-    def read(cls, kind: str, names: Names, seen: Collection[RecordedEvent], **written: object) -> Criteria:
-        """Build the filter from a test's arguments, `written`. Raises UnknownName for what no event can have.
+    def read(cls, kind: str, names: Names, seen: Collection[RecordedEvent], **arguments: object) -> Criteria:
+        """Build the filter from a test's arguments. Raises UnknownName for what no event can have.
 
         `seen` are the events so far. Their reasons are accepted too, even if REASONS does not list them.
         """
         kind = choose("kind of event", FORMER_KINDS.get(kind, kind), FIELDS)
-        given = {name: value for name, value in written.items() if value is not None}
+        given = {name: value for name, value in arguments.items() if value is not None}
         for name in given.keys() - FIELDS[kind]:
             raise _no_such_field(kind, name)
         reasons = {*REASONS.get(kind, ()), *(event.reason for event in seen if event.kind == kind)}
@@ -147,10 +147,10 @@ class Criteria:
         return format_criteria({field.name: getattr(self, field.name) for field in fields(self)})
 
     def matches(self, event: RecordedEvent, names: Names) -> bool:
-        plain = ("kind", "reason", "check", "instance", "state", "address")
+        compared_exactly = ("kind", "reason", "check", "instance", "state", "address")
         service = event.full_service or event.service
         return (
-            all(getattr(self, name) in (None, getattr(event, name)) for name in plain)
+            all(getattr(self, name) in (None, getattr(event, name)) for name in compared_exactly)
             and names.is_service(self.service, service)
             and names.is_server(self.server, service, event.server)
         )

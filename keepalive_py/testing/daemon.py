@@ -79,7 +79,7 @@ class Daemon(Faults, Expectations):
         self.environment = environment
         self._loop = asyncio.get_running_loop()
         self._was_started = self._is_running = False
-        self._killed: list[asyncio.Task[None]] = []  # the shutdowns of the runtimes that `kill` has cut off
+        self._background_shutdowns: list[asyncio.Task[None]] = []  # of the runtimes that `kill` has cut off
 
     @property
     def name(self) -> str:
@@ -182,13 +182,13 @@ class Daemon(Faults, Expectations):
     async def _run(self, work: Awaitable[T]) -> T:
         """Do work of the daemon, in its sandbox."""
         require_loop(self._loop)
-        with self._inside():
+        with self._in_sandbox():
             task = asyncio.ensure_future(work)
         clock = self.environment.clock
         return await (task if clock is None else clock.run(task))
 
     @contextmanager
-    def _inside(self) -> Iterator[None]:
+    def _in_sandbox(self) -> Iterator[None]:
         """Enter the daemon's sandbox, unless the test has chosen the real host.
 
         The test chooses the real host by giving a kernel dataplane, or a dataplane that substitutes for one.
@@ -231,7 +231,7 @@ class Daemon(Faults, Expectations):
         probes = self.balancer.probes
         for checker in self.checks(server, service, check):
             if checker in probes.subscriptions:
-                with self._inside():
+                with self._in_sandbox():
                     engine.run_now(probes.subscriptions[checker])
         if self.environment.clock is not None:
             await self.advance(TICK)
@@ -245,8 +245,8 @@ class Daemon(Faults, Expectations):
         wanted_service = service and canonical(service)
         checkers = [
             checker
-            for real in self._servers(wanted_service, wanted_server)
-            for checker in real.checkers
+            for real_server in self._select_servers(wanted_service, wanted_server)
+            for checker in real_server.checkers
             if kind in (None, checker.config.KIND)
         ]
         if not checkers:
@@ -257,7 +257,9 @@ class Daemon(Faults, Expectations):
     def _no_such_check(
         self, criteria: str, service: str | None, server: str, kind: str | None
     ) -> UnknownName:
-        names = ", ".join(sorted({str(real.rs.endpoint) for real in self._servers(None, None)}))
+        names = ", ".join(
+            sorted({str(real_server.rs.endpoint) for real_server in self._select_servers(None, None)})
+        )
         text = f"no check of {criteria}; real servers: {names or 'none'}"
         try:
             self.environment.names.require(service, server, kind)
@@ -265,7 +267,7 @@ class Daemon(Faults, Expectations):
             text += f"\n{error}"
         return UnknownName(text)
 
-    def _servers(self, service: str | None, server: str | None) -> list[ServerState]:
+    def _select_servers(self, service: str | None, server: str | None) -> list[ServerState]:
         """Return the real servers that two canonical names select. None selects all."""
         if not self.runtime.assembly:
             return []
@@ -275,9 +277,9 @@ class Daemon(Faults, Expectations):
             name = service_name(state.vs)
             if not names.is_service(service, name):
                 continue
-            for real in state.servers:
-                if names.is_server(server, name, str(real.rs.endpoint)):
-                    selected.append(real)
+            for real_server in state.servers:
+                if names.is_server(server, name, str(real_server.rs.endpoint)):
+                    selected.append(real_server)
         return selected
 
     # State.
@@ -338,7 +340,7 @@ class Daemon(Faults, Expectations):
         if self._is_running:
             return
         if self._was_started:
-            self._note("start")
+            self._record_action("start")
             # `kill` has replaced the environment, so this start follows a reboot.
             if self.runtime.environment is not self.environment:
                 self.environment.booted_at = asyncio.get_running_loop().time()
@@ -368,7 +370,7 @@ class Daemon(Faults, Expectations):
         configuration was rejected and the running one stays. `confirm` is that of `keepalive-ctl reload`."""
         self._require_running()
         self.runtime.set_source(config, values)
-        self._note("reload")
+        self._record_action("reload")
         reload = self.runtime.life_cycle.submit(ReloadRequest(is_confirmed=confirm, ends_rollback=True))
         result = await self._run(reload.result())
         await self.wait_synced()
@@ -411,7 +413,7 @@ class Daemon(Faults, Expectations):
             is_virtual = self.has_virtual_address(parse_address(address_name(name)))
         except ValueError:
             return True
-        return bool(service or (not is_virtual and self._servers(None, canonical(name))))
+        return bool(service or (not is_virtual and self._select_servers(None, canonical(name))))
 
     async def _override(
         self, action: str, server: str, service: str | None, weight: int | None = None
@@ -421,7 +423,7 @@ class Daemon(Faults, Expectations):
         wanted_service = service and canonical(service)
         wanted_server = canonical(server)
         self.environment.names.require(wanted_service, wanted_server, None)
-        self._note(f"{action} {server}" + ("" if weight is None else f" {weight}"))
+        self._record_action(f"{action} {server}" + ("" if weight is None else f" {weight}"))
         requests = OverrideRequests(self.balancer, None)
         request = requests.delete if action == "enable" else requests.create
         fields = {
@@ -433,8 +435,11 @@ class Daemon(Faults, Expectations):
             "local": True,
         }
         targets = dict.fromkeys(
-            (vs_name(real.service.vs) if service and real.service else "", str(real.rs.endpoint))
-            for real in self._servers(wanted_service, wanted_server)
+            (
+                vs_name(real_server.service.vs) if service and real_server.service else "",
+                str(real_server.rs.endpoint),
+            )
+            for real_server in self._select_servers(wanted_service, wanted_server)
         )
         try:
             # If no server is selected, pass the names on as they are, so that the API reports the error.
@@ -445,7 +450,7 @@ class Daemon(Faults, Expectations):
 
     async def _request_drain(self, request: DrainRequest, address: str | None, title: str) -> None:
         self._require_running()
-        self._note(f"{title} {address or 'the node'}")
+        self._record_action(f"{title} {address or 'the node'}")
         requests = DrainRequests(self.runtime.components.get(Node), self.balancer.event_log)
         fields = {
             "action": "drain",
@@ -463,14 +468,14 @@ class Daemon(Faults, Expectations):
     async def stop(self) -> None:
         """Stop as at SIGTERM. Has no effect on a stopped daemon."""
         if self._is_running and not self.balancer.writer.closed:
-            self._note("stop")
+            self._record_action("stop")
             await self._run(self.runtime.end())
         self._set_stopped()
 
     async def kill(self) -> None:
         """Cut the power of the node. It sends no further packet and runs no script, and loses its table and
         its virtual addresses: `dataplane` and `network` are new objects."""
-        self._note("kill")
+        self._record_action("kill")
         old = self.environment
         # Record the loss of the virtual addresses in the history.
         for entry in old.network.machine.addresses.values():
@@ -479,16 +484,16 @@ class Daemon(Faults, Expectations):
             old,
             dataplane=MemoryDataplane(),
             network=old.network.after_reboot(),
-            sandbox=old.sandbox.renewed(),
+            sandbox=old.sandbox.live_copy(),
         )
         # Tasks cannot be killed as a process can. So the old runtime shuts down normally, but in isolation:
         # its records are thrown away, its sandbox refuses everything, and its packets reach no other node.
         old.records = Records()
-        old.sandbox.is_dead = True
+        old.sandbox.is_powered_off = True
         old.switch.detach(old.network.machine)
         if self._is_running:
             with inside(old.sandbox):
-                self._killed.append(asyncio.create_task(self.runtime.end()))
+                self._background_shutdowns.append(asyncio.create_task(self.runtime.end()))
         self._was_started = True
         self._set_stopped()
         await self.wait_synced()
@@ -497,7 +502,7 @@ class Daemon(Faults, Expectations):
         """Stop for good. Raises AssertionError if the daemon has tried to get past its simulated host."""
         __tracebackhide__ = True
         await self.stop()
-        await self._run(asyncio.gather(*self._killed))
+        await self._run(asyncio.gather(*self._background_shutdowns))
         refusals = self.environment.sandbox.refusals
         if refusals:
             attempts = "".join(f"\n  {action}" for action in dict.fromkeys(refusals))
@@ -579,7 +584,7 @@ async def run_daemon(
             clock=clock,
             verdicts=Verdicts() if test_backends is None else None,
             backends=test_backends,
-            programs=Programs.chosen(run_scripts, mock_scripts),
+            programs=Programs.from_arguments(run_scripts, mock_scripts),
             sandbox=Sandbox(reach),
         )
         daemon = create_daemon(config, environment, options, template, values, strict=strict)

@@ -25,7 +25,7 @@ from keepalive_py.testing.backends import (
     BackendChoice,
     Backends,
     Target,
-    is_spoken,
+    kit_speaks,
     raise_descriptor_limit,
     server_kind,
     target_of,
@@ -45,7 +45,7 @@ def _server_kinds() -> dict[str, str]:
         check = checker.config
         if issubclass(check, NetworkCheckConfig) and not check.PORTLESS:
             protocol = check.server_protocol()
-            is_opaque = not is_spoken(protocol) and not check.OVER_UDP
+            is_opaque = not kit_speaks(protocol) and not check.OVER_UDP
             kinds.setdefault(protocol, "opaque" if is_opaque else server_kind(check))
     return kinds
 
@@ -143,7 +143,7 @@ class DescribedBackends(Backends):
                 _Absence(is_datagram=True, host_exists=False): silent,
                 _Absence(is_datagram=True, host_exists=True): DatagramServer(kind="udp"),
             }
-            self._absent = {key: Backend(server, is_ours=False) for key, server in absent.items()}
+            self._absent = {key: Backend(server, is_kit_default=False) for key, server in absent.items()}
 
     async def _start(self, description: DescribedServer) -> Backend:
         name = str(description.target.endpoint)
@@ -160,7 +160,7 @@ class DescribedBackends(Backends):
         server.answers.update({path: _answer(page) for path, page in description.pages.items()})
         server.proxy_protocol = bool(description.proxy_protocol)
         server.is_strict = True
-        backend = Backend(server, is_ours=False)
+        backend = Backend(server, is_kit_default=False)
         backend.protocol = description.protocol
         if isinstance(tls, ssl.SSLContext):
             server.tls = tls
@@ -178,25 +178,25 @@ class DescribedBackends(Backends):
             self._contexts[name] = self_signed(directory, name)
         return self._contexts[name], str(directory / CERTIFICATE)
 
-    def of_check(self, check: NetworkCheckConfig) -> Backend | None:
+    def for_check(self, check: NetworkCheckConfig) -> Backend | None:
         address = check.target.address
         port = None if check.PORTLESS else check.target.port
-        backend = super().of_check(check)
-        if backend is not None or self._sandbox.is_named(str(address), port):
+        backend = super().for_check(check)
+        if backend is not None or self._sandbox.is_in_reach(str(address), port):
             return backend
         return self._absent[_Absence(target_of(check).is_datagram, host_exists=address in self._addresses)]
 
-    def _without_own_backend(self, endpoint: Endpoint) -> Backend | None:
+    def _fallback_backend(self, endpoint: Endpoint) -> Backend | None:
         """Return the backend for a real server that is not described under its endpoint.
 
         A server without a port takes any backend of its address. Otherwise it is treated as a TCP_CHECK of
         that endpoint would be.
         """
-        on_host = None if endpoint.port else super()._without_own_backend(endpoint)
-        return on_host or self.of_check(TcpCheck(target=endpoint))
+        on_host = None if endpoint.port else super()._fallback_backend(endpoint)
+        return on_host or self.for_check(TcpCheck(target=endpoint))
 
     def is_absent(self, endpoint: Endpoint, *, is_datagram: bool | None) -> bool:
-        if self._sandbox.is_named(str(endpoint.address), endpoint.port or None):
+        if self._sandbox.is_in_reach(str(endpoint.address), endpoint.port or None):
             return False
         if not endpoint.port or is_datagram is None:
             return endpoint.address not in self._addresses

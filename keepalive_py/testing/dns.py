@@ -13,9 +13,9 @@ from keepalive_py.pools.members import pools_of
 from keepalive_py.testing.sandbox import Sandbox
 from keepalive_py.testing.spellings import choose, unknown
 
-__all__ = ["PlayedDns", "SimulatedResolver", "Srv"]
+__all__ = ["SimulatedDns", "SimulatedResolver", "Srv"]
 
-PLAYED = "played by the test"  # the detail of a simulated failure
+SIMULATED_FAILURE = "played by the test"  # the detail of a simulated failure
 
 
 class Srv(NamedTuple):
@@ -27,7 +27,7 @@ class Srv(NamedTuple):
     weight: int = 0
 
 
-class PlayedDns:
+class SimulatedDns:
     """The records and failures that the test has set, by name. Any other name gets NXDOMAIN."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class PlayedDns:
         """Raises LookupError."""
         self._failures.pop(self._require(name), None)
 
-    def plays(self, name: str) -> bool:
+    def has_entry(self, name: str) -> bool:
         """Return whether the test has set records or a failure for this name."""
         return name in self._records or name in self._failures
 
@@ -67,7 +67,7 @@ class PlayedDns:
         """Raises LookupFailed."""
         name = question.name
         if name in self._failures:
-            raise LookupFailed(self._failures[name], PLAYED)
+            raise LookupFailed(self._failures[name], SIMULATED_FAILURE)
         if name not in self._records:
             raise LookupFailed(Cause.NXDOMAIN, "the test has not called set_dns for this name")
         of_type = [
@@ -75,7 +75,7 @@ class PlayedDns:
         ]
         records = frozenset(record for record in of_type if family_of(record.address) is question.family)
         if not records:
-            raise LookupFailed(Cause.EMPTY, PLAYED)
+            raise LookupFailed(Cause.EMPTY, SIMULATED_FAILURE)
         return Answer(records, self._ttls[name])
 
     def _require(self, name: str) -> str:
@@ -98,17 +98,19 @@ class SimulatedResolver:
     """
 
     def __init__(
-        self, played: PlayedDns, sandbox: Sandbox, open_real: Callable[[], Awaitable[Resolver]]
+        self, simulated: SimulatedDns, sandbox: Sandbox, open_real: Callable[[], Awaitable[Resolver]]
     ) -> None:
-        self._played = played
+        self._simulated = simulated
         self._sandbox = sandbox
         self._open_real = open_real
         self._real: Resolver | None = None
 
     async def look_up(self, question: Question) -> Answer:
-        named = [self._sandbox.is_named(str(server.address), server.port) for server in question.nameservers]
-        if self._played.plays(question.name) or not named or not all(named):
-            return self._played.answer(question)
+        reachable = [
+            self._sandbox.is_in_reach(str(server.address), server.port) for server in question.nameservers
+        ]
+        if self._simulated.has_entry(question.name) or not reachable or not all(reachable):
+            return self._simulated.answer(question)
         if self._real is None:
             self._real = await self._open_real()
         return await self._real.look_up(question)

@@ -32,7 +32,7 @@ from keepalive_py.testing.spellings import UnknownName, address_name, canonical,
 from keepalive_py.vrrp.protocol.states import RouterState
 
 T = TypeVar("T")
-Relevance = Callable[[RecordedEvent], bool]  # selects the events that a failure shows
+EventFilter = Callable[[RecordedEvent], bool]  # selects the events that a failure shows
 
 TIMEOUT: Final = 10.0  # real seconds
 POLL_INTERVAL: Final = 0.01  # real seconds
@@ -81,7 +81,7 @@ class Expectations:
     async def advance(self, seconds: float) -> None:
         raise NotImplementedError
 
-    def _servers(self, service: str | None, server: str | None) -> list[ServerState]:
+    def _select_servers(self, service: str | None, server: str | None) -> list[ServerState]:
         raise NotImplementedError
 
     def mark(self) -> Mark:
@@ -103,7 +103,8 @@ class Expectations:
             text = format_difference(wanted, table)
             differing = {name for name in (*wanted, *table) if wanted.get(name) != table.get(name)}
             self._fail(
-                f"the table is not as expected (- expected, + present):\n{text}", self._of_services(differing)
+                f"the table is not as expected (- expected, + present):\n{text}",
+                self._service_filter(differing),
             )
         kit_warnings.warn("expect_table shows little", self._table_warnings(None))
 
@@ -125,15 +126,15 @@ class Expectations:
             others = "" if present else f"\n{unknown('service', service, table, 'services')}"
             self._fail(
                 f"{service} is not as expected (- expected, + present):\n{text}{others}",
-                self._of_services(wanted),
+                self._service_filter(wanted),
             )
         kit_warnings.warn("expect_service shows little", self._table_warnings(canonical(service)))
 
     def _in_table_spelling(self, table: Weights, expected: Weights) -> Weights:
         """Return `expected` with its services and servers named as in the table. Raises UnknownName."""
         translated: dict[str, dict[str, int]] = {}
-        for written, servers in expected.items():
-            for service in self._services_named(written, table):
+        for given_name, servers in expected.items():
+            for service in self._services_named(given_name, table):
                 protocol = service.partition(" ")[0]
                 weights = {}
                 for server, weight in servers.items():
@@ -144,9 +145,9 @@ class Expectations:
                 translated[service] = weights
         return translated
 
-    def _services_named(self, written: str, table: Weights) -> Collection[str]:
+    def _services_named(self, given_name: str, table: Weights) -> Collection[str]:
         """Return the table's services that a name means. A group of virtual servers can have several."""
-        name = table_name(written, table)
+        name = table_name(given_name, table)
         if name in table:
             return [name]
         members = self.environment.names.entries(name) & table.keys()
@@ -160,7 +161,7 @@ class Expectations:
         backends = self.environment.backends
         if backends is None:
             return
-        servers = self._servers(service, None)
+        servers = self._select_servers(service, None)
         alive = [server for server in servers if server.alive]
         yield from kit_warnings.about_checks(alive, are_real=True)
         yield from kit_warnings.about_clients(servers, backends)
@@ -190,7 +191,8 @@ class Expectations:
             # Check for a typo only after the wait, because a reload may have added the name meanwhile.
             await self._require_known(criteria)
             self._fail(
-                f"no event with {criteria}{' since the mark' if since else ''}", self._of_subject(criteria)
+                f"no event with {criteria}{' since the mark' if since else ''}",
+                self._subject_filter(criteria),
             )
         return events[-1]
 
@@ -226,7 +228,7 @@ class Expectations:
                 instance=event.instance or None,
                 address=event.address or None,
             )
-            self._fail(f"there is an event with {criteria}:\n  {event}", self._of_subject(subject))
+            self._fail(f"there is an event with {criteria}:\n  {event}", self._subject_filter(subject))
         await self._require_known(criteria)
         # With `alpha` a server starts down, so checks that fail from the start cause no event. The test would
         # then pass although the server is broken. That is a failure with real checks and without `since`, and
@@ -235,7 +237,7 @@ class Expectations:
         if never_up and since is None and self.environment.backends is not None:
             self._fail(
                 f"there is no event with {criteria} only because of `alpha`: {'; '.join(never_up)}",
-                self._of_subject(criteria),
+                self._subject_filter(criteria),
             )
         kit_warnings.warn(
             f"expect_no_event({kind!r}) shows little", (*never_up, *self._no_event_warnings(criteria))
@@ -250,7 +252,7 @@ class Expectations:
         - SERVICE_FAILURES, such as `quorum_lost`: only if no other server of the service is alive either.
         """
         were_up = {(event.full_service, event.server) for event in self.events if event.kind == "server_up"}
-        for server in self._servers(criteria.service, criteria.server):
+        for server in self._select_servers(criteria.service, criteria.server):
             service = server.service
             if service is None or (service_name(service.vs), str(server.rs.endpoint)) in were_up:
                 continue
@@ -262,7 +264,7 @@ class Expectations:
 
     def _no_event_warnings(self, criteria: Criteria) -> Iterator[str]:
         """Yield the reasons why no event with these criteria could have happened."""
-        servers = self._servers(criteria.service, criteria.server)
+        servers = self._select_servers(criteria.service, criteria.server)
         backends = self.environment.backends
         yield from kit_warnings.about_kind(
             criteria.kind, servers, criteria.check, are_real=backends is not None
@@ -282,9 +284,11 @@ class Expectations:
         states = await self._poll(self.announcements, lambda states: _announced(states) == expected, within)
         if _announced(states) != expected:
             wrong = expected ^ _announced(states)
-            lines = [_line_of(address, states, expected) for address in sorted({*states, *expected})]
+            lines = [
+                _format_address_line(address, states, expected) for address in sorted({*states, *expected})
+            ]
             text = "\n".join([f"expected to be announced: {sorted(expected)}", *lines])
-            self._fail(text, self._of_addresses(wrong))
+            self._fail(text, self._address_filter(wrong))
         if not names.prefixes and not states:
             kit_warnings.warn("expect_announced shows little", ["the configuration has no bgp_announcer"])
 
@@ -339,13 +343,13 @@ class Expectations:
             value = await read()
         return value
 
-    def _fail(self, text: str, is_relevant: Relevance) -> None:
+    def _fail(self, text: str, is_relevant: EventFilter) -> None:
         __tracebackhide__ = True
         events = format_events(self.history, is_relevant)
         prefix = f"{self.name}: " if self.name else ""
         raise AssertionError(f"{prefix}{text}\n{events}")
 
-    def _of_services(self, services: Collection[str]) -> Relevance:
+    def _service_filter(self, services: Collection[str]) -> EventFilter:
         """Select the events of these services. A bare address selects every service with that address."""
         is_service = self.environment.names.is_service
 
@@ -356,10 +360,10 @@ class Expectations:
 
         return is_relevant
 
-    def _of_subject(self, criteria: Criteria) -> Relevance:
+    def _subject_filter(self, criteria: Criteria) -> EventFilter:
         """Select the events of any kind about what `criteria` name."""
         if criteria.address is not None:
-            return self._of_addresses({criteria.address})
+            return self._address_filter({criteria.address})
         if "instance" in FIELDS[criteria.kind]:
             return _is_node_event
         if criteria.service is None and criteria.server is None:
@@ -378,14 +382,14 @@ class Expectations:
 
         return is_relevant
 
-    def _of_addresses(self, addresses: Collection[str]) -> Relevance:
+    def _address_filter(self, addresses: Collection[str]) -> EventFilter:
         """Select the events of these addresses and of their services, and those of the whole node."""
-        of_services = self._of_services(addresses)  # an address is also a short name of its services
+        is_service_event = self._service_filter(addresses)  # an address is also a short name of its services
 
         def is_relevant(event: RecordedEvent) -> bool:
             if _is_node_event(event):
                 return not event.address or event.address in addresses
-            return of_services(event)
+            return is_service_event(event)
 
         return is_relevant
 
@@ -395,7 +399,7 @@ def _is_node_event(event: RecordedEvent) -> bool:
     return not event.service
 
 
-def _line_of(address: str, states: Mapping[str, str], expected: Collection[str]) -> str:
+def _format_address_line(address: str, states: Mapping[str, str], expected: Collection[str]) -> str:
     """Return the line for one address in the failure text of `expect_announced`."""
     state = states.get(address, "unknown")
     mark = ""

@@ -49,7 +49,7 @@ class Faults:
         programs = self.environment.programs
         require_name("vrrp_script", name, programs.config.vrrp_scripts)
         programs.statuses[name] = status
-        self._note(text)
+        self._record_action(text)
 
     def fail_clients(self, server: str, reason: Reason | str = Reason.REFUSED) -> None:
         """Let the clients of the real server ADDRESS:PORT fail, whatever its checks say: "refused", "timeout"
@@ -57,13 +57,13 @@ class Faults:
         fault = Reason(choose("fault of clients is", reason, ("refused", "timeout", "unreachable")))
         self.environment.client_faults.update(dict.fromkeys(self._real_servers(server), fault))
         self.host.clients.changed.set()
-        self._note(f"clients of {server} fail")
+        self._record_action(f"clients of {server} fail")
 
     def recover_clients(self, server: str) -> None:
         for endpoint in self._real_servers(server):
             self.environment.client_faults.pop(endpoint, None)
         self.host.clients.changed.set()
-        self._note(f"clients of {server} succeed")
+        self._record_action(f"clients of {server} succeed")
 
     def _real_servers(self, name: str) -> set[Endpoint]:
         services = self.environment.programs.config.virtual_servers
@@ -82,29 +82,29 @@ class Faults:
         """Let DNS answer for the name of a dns_pool with these addresses, or with these `Srv` records.
         Without records the answer is empty. Raises ValueError."""
         self.environment.dns.set_records(name, records, ttl)
-        self._note(f"DNS has {len(records)} record(s) of {name}")
+        self._record_action(f"DNS has {len(records)} record(s) of {name}")
 
     def fail_dns(self, name: str, cause: str = "timeout") -> None:
         """Let the questions for the name of a dns_pool fail: by "timeout", "unreachable", "SERVFAIL",
         "REFUSED", "NXDOMAIN", "empty", "truncated" or "malformed". Raises ValueError."""
         self.environment.dns.fail(name, cause)
-        self._note(f"DNS fails for {name}: {cause}")
+        self._record_action(f"DNS fails for {name}: {cause}")
 
     def recover_dns(self, name: str) -> None:
         """Let DNS answer again with the records of `set_dns`."""
         self.environment.dns.recover(name)
-        self._note(f"DNS answers for {name}")
+        self._record_action(f"DNS answers for {name}")
 
     def fail_process(self, name: str) -> None:
         """End the processes of a vrrp_track_process, by the name of the block or of the program."""
         programs = self.environment.programs
         programs.dead_processes |= programs.process_names(name)
-        self._note(f"process {name} ends")
+        self._record_action(f"process {name} ends")
 
     def recover_process(self, name: str) -> None:
         programs = self.environment.programs
         programs.dead_processes -= programs.process_names(name)
-        self._note(f"process {name} starts")
+        self._record_action(f"process {name} starts")
 
     def fail_link(self, name: str) -> None:
         """Pull the cable of an interface."""
@@ -117,7 +117,7 @@ class Faults:
         network = self.environment.network
         links = network.links()
         require_name("interface", name, links)
-        self._note(f"link {name} is {'up' if carrier else 'down'}")
+        self._record_action(f"link {name} is {'up' if carrier else 'down'}")
         network.set_link(name, carrier=carrier, kind=links[name].kind)
 
     def fail_bfd(self, name: str) -> None:
@@ -134,7 +134,7 @@ class Faults:
             programs.failed_sessions.discard(name)
         else:
             programs.failed_sessions.add(name)
-        self._note(f"BFD session {name} is {'up' if is_up else 'down'}")
+        self._record_action(f"BFD session {name} is {'up' if is_up else 'down'}")
         if self.host.bfd is not None:
             with inside(self.host.environment.sandbox):
                 self.host.bfd.update()
@@ -154,7 +154,7 @@ class Faults:
             programs.failed_modules.discard(module)
         else:
             programs.failed_modules.add(module)
-        self._note(f"module {name} is {'loaded' if works else 'unloaded'}")
+        self._record_action(f"module {name} is {'loaded' if works else 'unloaded'}")
         if self.host.modules is not None:
             self.host.modules.update()
 
@@ -174,9 +174,9 @@ class Faults:
         if str(self.path(path)) not in tracked and not self.environment.sandbox.owns_path(path):
             written = [file.removeprefix(root) for file in tracked if file]
             warn("write_file has no effect", [str(unknown("track_file has", path, written))])
-        self._note(f"{path} has {text.strip()!r}")
+        self._record_action(f"{path} has {text.strip()!r}")
         write_atomic(str(self.path(path)), text.encode(), mode=0o644)
 
-    def _note(self, text: str) -> None:
+    def _record_action(self, text: str) -> None:
         """Record an action of the test in the history, which failure messages show."""
         self.environment.records.add("test", text)

@@ -59,14 +59,14 @@ from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
 from keepalive_py.testing.clients import SimulatedClients
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.confinement import Confinement, may_reach_url
-from keepalive_py.testing.dns import PlayedDns, SimulatedResolver
+from keepalive_py.testing.dns import SimulatedDns, SimulatedResolver
 from keepalive_py.testing.functions import SimulatedPythonChecks
 from keepalive_py.testing.interfaces import provide_interfaces
 from keepalive_py.testing.mock_scripts import MockScripts, ProbesWithMockScripts
 from keepalive_py.testing.names import Names
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.programs import Programs, SimulatedCheck, SimulatedLauncher, SimulatedRun
-from keepalive_py.testing.reading import loaded, vetted
+from keepalive_py.testing.reading import check_test_files, loaded
 from keepalive_py.testing.records import Mail, Records
 from keepalive_py.testing.redirection import Redirection
 from keepalive_py.testing.sandbox import Sandbox
@@ -103,7 +103,7 @@ class InProcessEnvironment:
     booted_at: float = -math.inf  # on the clock of the loop; long ago, unless the test has cut the power
     client_faults: dict[Endpoint, Reason] = field(default_factory=dict)  # by real server
     names: Names = field(default_factory=Names)
-    dns: PlayedDns = field(default_factory=PlayedDns)
+    dns: SimulatedDns = field(default_factory=SimulatedDns)
     _checkout: Checkout | None = None
 
     def __post_init__(self) -> None:
@@ -186,7 +186,7 @@ class SimulatedHost(Host):
         config = ready.config
         environment.names.learn(config)
         environment.dns.learn(config)
-        ready = vetted(ready, environment.checkout, self._owns, runs_checks=environment.runs_checks)
+        ready = check_test_files(ready, environment.checkout, self._owns, runs_checks=environment.runs_checks)
         return replace(ready, config=environment.confinement.apply(config))
 
     def find_account(self, user: str, group: str | None) -> Account:

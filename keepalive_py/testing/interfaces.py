@@ -29,7 +29,7 @@ DEFAULT_LINK: Final = "eth0"  # of unicast without an interface
 def provide_interfaces(network: MemoryNetwork, config: Config, number: int) -> None:
     """Create the links that are missing, and an address for adverts on each that has none. The node with the
     higher `number` gets the higher address."""
-    for name in _links(config):
+    for name in _required_links(config):
         if name not in network.links():
             network.set_link(name, kind="")
     settings = build_settings(config)
@@ -54,11 +54,13 @@ def provide_unicast_addresses(networks: Mapping[str, MemoryNetwork], configs: Ma
     for node, config in configs.items():
         for instance in config.vrrp_instances.values():
             own_peers = [peer.address for peer in instance.unicast_peers]
-            known_as = _peers_of_partners(instance, config, configs)
+            listed_by_partners = _peers_of_partners(instance, config, configs)
             # This node's address is one that the others list and that it does not list itself. If every file
             # lists all nodes, there is no such address, and the node takes the first one that no node has
             # yet.
-            candidates = [address for address in known_as if address not in own_peers] or known_as
+            candidates = [
+                address for address in listed_by_partners if address not in own_peers
+            ] or listed_by_partners
             network = networks[node]
             link = instance.interface or DEFAULT_LINK
             if instance.source is not None or any(map(network.links_with, candidates)):
@@ -77,11 +79,13 @@ def _first_unused(candidates: list[Address], networks: Mapping[str, MemoryNetwor
     return None
 
 
-def _peers_of_partners(instance: VrrpInstance, own: Config, configs: Mapping[str, Config]) -> list[Address]:
+def _peers_of_partners(
+    instance: VrrpInstance, own_config: Config, configs: Mapping[str, Config]
+) -> list[Address]:
     """Return the unicast peers that the other nodes list for the same virtual router."""
     addresses = []
     for config in configs.values():
-        if config is own:
+        if config is own_config:
             continue
         for other in config.vrrp_instances.values():
             if _are_partners(instance, other):
@@ -108,12 +112,12 @@ def find_segments(configs: Mapping[str, Config]) -> dict[tuple[str, str], str]:
     return segments
 
 
-def _links(config: Config) -> Iterator[str]:
+def _required_links(config: Config) -> Iterator[str]:
     """Yield the links that the configuration uses, and that the daemon does not create itself."""
     for block in cast("tuple[BgpAnnouncer, ...]", config.extensions.get("bgp_announcer", ())):
         yield from (uplink.interface for uplink in block.uplinks)
-    of_daemon = LinkPlan(build_settings(config).interfaces, {}, ()).by_name
-    yield from (name for name, _ in used_interfaces(config) if name and name not in of_daemon)
+    created_by_daemon = LinkPlan(build_settings(config).interfaces, {}, ()).by_name
+    yield from (name for name, _ in used_interfaces(config) if name and name not in created_by_daemon)
     yield from (DEFAULT_LINK for instance in config.vrrp_instances.values() if not instance.interface)
 
 

@@ -54,7 +54,7 @@ class MachineKernel:
         self._queue += [("link", link) for link in self.machine.links.values()]
         self._queue += [("address", entry) for entry in self.machine.addresses.values()]
         # Read the present state before `on_change` is set, so that it is not reported as a change.
-        self._read()
+        self._apply_queued_changes()
         self.table.on_change = on_change
         self._on_route_deleted = on_route_deleted
         self.machine.notify = self._notify
@@ -72,10 +72,10 @@ class MachineKernel:
             self._call_soon(self._on_route_deleted)
             return
         if not self._queue:
-            self._call_soon(self._read)
+            self._call_soon(self._apply_queued_changes)
         self._queue.append((kind, entry))
 
-    def _read(self) -> None:
+    def _apply_queued_changes(self) -> None:
         """Apply the queued changes to `table`, and report them to VRRP in one call."""
         if not self._queue:
             return
@@ -98,14 +98,14 @@ class MachineKernel:
         """Apply `change` to each key, and return the errno of those that failed."""
         errors = {}
         for key in keys:
-            number = change(key)
-            if number:
-                errors[key] = number
+            error = change(key)
+            if error:
+                errors[key] = error
             await self.pause()
         return errors
 
     async def refresh(self) -> None:
-        self._read()
+        self._apply_queued_changes()
 
     async def save(self, claims: Claims) -> None:
         await self.pause()
@@ -136,8 +136,8 @@ class MachineKernel:
         if filters != Filters():
             self.machine.filters[table] = filters
 
-    def _add(self, place: AddressKey) -> int:
-        ifindex, packed, length = place
+    def _add(self, key: AddressKey) -> int:
+        ifindex, packed, length = key
         return self.machine.add_address(AddressEntry(ip_address(packed), length, ifindex, VRRP_MARK.proto))
 
     async def prepare(self, addresses: Addresses) -> None:
@@ -149,15 +149,15 @@ class MachineKernel:
     async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         """Test whether each address can be added, by adding it and, if that works, deleting it again."""
         return await self._change_each(
-            lambda place: self._add(place) or self.machine.delete_address(place), addresses
+            lambda key: self._add(key) or self.machine.delete_address(key), addresses
         )
 
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
     ) -> dict[AddressKey, int]:
-        def delete(place: AddressKey) -> int:
-            ifindex, _, _ = place
-            return self.machine.delete_address(place, promotes=ifindex in promoting)
+        def delete(key: AddressKey) -> int:
+            ifindex, _, _ = key
+            return self.machine.delete_address(key, promotes=ifindex in promoting)
 
         return await self._change_each(delete, map(address_key_of, entries))
 

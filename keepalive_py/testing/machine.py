@@ -31,13 +31,13 @@ IPV4_LENGTH: Final = 4  # bytes
 Observer = Callable[[str, Any], None]
 
 
-def covers(place: AddressKey, packed: bytes) -> bool:
+def subnet_contains(key: AddressKey, packed: bytes) -> bool:
     """Tell whether a packed address is in the subnet of the address with this key."""
-    _, own, prefix_length = place
-    if len(packed) != len(own):
+    _, address, prefix_length = key
+    if len(packed) != len(address):
         return False
     host_bits = 8 * len(packed) - prefix_length
-    difference = int.from_bytes(own) ^ int.from_bytes(packed)
+    difference = int.from_bytes(address) ^ int.from_bytes(packed)
     return difference < 1 << host_bits
 
 
@@ -92,7 +92,7 @@ class Machine:
             return errno.ENODEV
         index = next(self._indexes)
         self.links[index] = LinkEntry(index, name, 0, MTU, mac, base, kind)
-        self._send("link", self.links[index])
+        self._notify_observers("link", self.links[index])
         return 0
 
     def set_link(self, index: int, **changes: Any) -> None:
@@ -110,18 +110,18 @@ class Machine:
             self.links[index] = link
             if not link.flags:
                 self._drop_routes(index)
-            self._send("link", link)
-            for above in self._above(index):
-                self.set_link(above)
+            self._notify_observers("link", link)
+            for stacked in self._stacked_links(index):
+                self.set_link(stacked)
 
     def delete_link(self, index: int) -> int:
-        for above in self._above(index):
-            self.delete_link(above)
+        for stacked in self._stacked_links(index):
+            self.delete_link(stacked)
         if index in self.links:
             self.set_link(index, flags=0)
             for key in self._addresses_on(index):
-                self._send("no address", self.addresses.pop(key))
-            self._send("no link", self.links.pop(index))
+                self._notify_observers("no address", self.addresses.pop(key))
+            self._notify_observers("no link", self.links.pop(index))
         return 0
 
     def add_address(self, entry: AddressEntry) -> int:
@@ -136,23 +136,23 @@ class Machine:
         # An address that the daemon adds anew has not been announced yet.
         if entry.proto:
             self.announced.pop(key, None)
-        self._send("address", entry)
+        self._notify_observers("address", entry)
         return 0
 
-    def delete_address(self, place: AddressKey, *, promotes: bool = False) -> int:
+    def delete_address(self, key: AddressKey, *, promotes: bool = False) -> int:
         """Delete an address as Linux does.
 
         Deleting the primary (first) IPv4 address of a subnet also deletes its secondary addresses, unless the
         kernel `promotes` one of them. Deleting the last address of a link deletes the link's routes.
         """
-        if place not in self.addresses:
+        if key not in self.addresses:
             return errno.EADDRNOTAVAIL
-        subnet = self._same_subnet(place)
-        is_primary = subnet[0] == place
-        deleted = subnet[::-1] if is_primary and not promotes else [place]
-        for key in deleted:
-            self._send("no address", self.addresses.pop(key))
-        index, _, _ = place
+        subnet = self._same_subnet(key)
+        is_primary = subnet[0] == key
+        deleted = subnet[::-1] if is_primary and not promotes else [key]
+        for deleted_key in deleted:
+            self._notify_observers("no address", self.addresses.pop(deleted_key))
+        index, _, _ = key
         if not self._addresses_on(index):
             self._drop_routes(index)
         return 0
@@ -164,7 +164,7 @@ class Machine:
         if index and not self.links[index].flags:
             return errno.ENETUNREACH if gateway else errno.ENETDOWN
         subnets = self._addresses_on(index)
-        if gateway and self._knows_subnets and not any(covers(key, gateway) for key in subnets):
+        if gateway and self._knows_subnets and not any(subnet_contains(key, gateway) for key in subnets):
             return errno.ENETUNREACH
         if route in self.routes:
             return errno.EEXIST
@@ -175,28 +175,28 @@ class Machine:
         if route not in self.routes:
             return errno.ESRCH
         self.routes.remove(route)
-        self._send("no route", None)
+        self._notify_observers("no route", None)
         return 0
 
     def _addresses_on(self, index: int) -> list[AddressKey]:
         return [key for key, entry in self.addresses.items() if entry.ifindex == index]
 
-    def _same_subnet(self, place: AddressKey) -> list[AddressKey]:
-        """Return the IPv4 addresses of the same link and subnet as `place`, oldest first.
+    def _same_subnet(self, key: AddressKey) -> list[AddressKey]:
+        """Return the IPv4 addresses of the same link and subnet as `key`, oldest first.
 
-        An IPv6 address or a /32 has no secondary addresses, so the result is only `place` itself.
+        An IPv6 address or a /32 has no secondary addresses, so the result is only `key` itself.
         """
-        index, packed, length = place
+        index, packed, length = key
         if len(packed) != IPV4_LENGTH or length >= 8 * IPV4_LENGTH:
-            return [place]
+            return [key]
         subnet = []
-        for key in self._addresses_on(index):
-            _, other_packed, other_length = key
-            if other_length == length and covers(place, other_packed):
-                subnet.append(key)
+        for other_key in self._addresses_on(index):
+            _, other_packed, other_length = other_key
+            if other_length == length and subnet_contains(key, other_packed):
+                subnet.append(other_key)
         return subnet
 
-    def _above(self, index: int) -> list[int]:
+    def _stacked_links(self, index: int) -> list[int]:
         """Return the links that are stacked on a link."""
         return [link.ifindex for link in self.links.values() if link.base == index]
 
@@ -204,6 +204,6 @@ class Machine:
         """Delete the routes of a link, without a notification."""
         self.routes = {route for route in self.routes if parts_of(route).ifindex != index}
 
-    def _send(self, kind: str, entry: LinkEntry | AddressEntry | None) -> None:
+    def _notify_observers(self, kind: str, entry: LinkEntry | AddressEntry | None) -> None:
         for observer in (self.notify, *self.observers):
             observer(kind, entry)

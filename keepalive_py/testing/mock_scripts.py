@@ -60,15 +60,15 @@ class MockScripts:
         return word.startswith(f"{self._checkout.directory}/") or self._sandbox.owns_path(word)
 
     def is_mocked(self, rs: RealServer, check: MiscCheck) -> bool:
-        return self.is_wanted(rs, check) and self._backends.of_server(rs.endpoint) is not None
+        return self.is_wanted(rs, check) and self._backends.for_server(rs.endpoint) is not None
 
     def probe(self, checker: CheckerState, check: MiscCheck, *_: object) -> op.Probe:
         """Return the result of a mocked script, from the behaviour of its server's backend.
 
         Like every probe, this is a generator that yields operations to the engine.
         """
-        backend = self._backends.of_server(checker.server.rs.endpoint) if checker.server else None
-        if backend is None or self._sandbox.is_dead:
+        backend = self._backends.for_server(checker.server.rs.endpoint) if checker.server else None
+        if backend is None or self._sandbox.is_powered_off:
             return PASSED
         if self._programs.runs_checks:
             missing = self._missing_file(check)

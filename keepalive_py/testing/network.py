@@ -88,7 +88,7 @@ class MemoryNetwork(Rtnetlink):
     @property
     def held(self) -> MutableMapping[Place, int]:
         """A writable view of all addresses: the mark of each, by (address, index of the link)."""
-        return _Marks(self.machine)
+        return _AddressMarks(self.machine)
 
     @held.setter
     def held(self, marks: Mapping[Place, int]) -> None:
@@ -198,7 +198,7 @@ class MemoryNetwork(Rtnetlink):
         return link.ifindex
 
 
-class _Marks(MutableMapping[Place, int]):
+class _AddressMarks(MutableMapping[Place, int]):
     """A mapping view of a machine's addresses: the mark by (address, index of the link).
 
     It ignores the prefix length. New addresses are host addresses.
@@ -207,16 +207,16 @@ class _Marks(MutableMapping[Place, int]):
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
 
-    def __getitem__(self, place: Place) -> int:
-        return self._find(place).proto
+    def __getitem__(self, key: Place) -> int:
+        return self._find(key).proto
 
-    def __setitem__(self, place: Place, mark: int) -> None:
-        self.pop(place, None)
-        address, index = place
+    def __setitem__(self, key: Place, mark: int) -> None:
+        self.pop(key, None)
+        address, index = key
         self._machine.add_address(AddressEntry(address, address.max_prefixlen, index, mark))
 
-    def __delitem__(self, place: Place) -> None:
-        self._machine.delete_address(address_key_of(self._find(place)))
+    def __delitem__(self, key: Place) -> None:
+        self._machine.delete_address(address_key_of(self._find(key)))
 
     def __iter__(self) -> Iterator[Place]:
         return iter([(entry.address, entry.ifindex) for entry in self._machine.addresses.values()])
@@ -224,13 +224,13 @@ class _Marks(MutableMapping[Place, int]):
     def __len__(self) -> int:
         return len(self._machine.addresses)
 
-    def _find(self, place: Place) -> AddressEntry:
-        address, index = place
+    def _find(self, key: Place) -> AddressEntry:
+        address, index = key
         entries = self._machine.addresses
         for length in range(address.max_prefixlen, -1, -1):
             if entry := entries.get((index, address.packed, length)):
                 return entry
-        raise KeyError(place)
+        raise KeyError(key)
 
 
 class MemoryListener(Listener):

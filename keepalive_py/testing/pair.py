@@ -189,8 +189,8 @@ async def run_pair(
             (directory / name).mkdir(exist_ok=True)
             environment = InProcessEnvironment(
                 directory / name, clock=clock, verdicts=Verdicts() if test_backends is None else None,
-                backends=test_backends, programs=Programs.chosen(run_scripts, mock_scripts),
-                sandbox=sandbox.renewed(), records=Records(history, name), switch=switch, number=number,
+                backends=test_backends, programs=Programs.from_arguments(run_scripts, mock_scripts),
+                sandbox=sandbox.live_copy(), records=Records(history, name), switch=switch, number=number,
             )  # fmt: skip
             nodes[name] = create_daemon(
                 source, environment, _options_of(name, options), None, values, strict=strict

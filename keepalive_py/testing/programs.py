@@ -50,7 +50,7 @@ class Programs:
         self._allowed: dict[int, Script] = {}
 
     @classmethod
-    def chosen(cls, run_scripts: bool | None, mock_scripts: bool | None) -> Programs:
+    def from_arguments(cls, run_scripts: bool | None, mock_scripts: bool | None) -> Programs:
         """Create it from the arguments of `run_daemon`, where None means that the test has not chosen.
 
         Scripts run unless `run_scripts` is False. An explicit True also turns all mocking off.

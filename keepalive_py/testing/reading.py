@@ -32,7 +32,7 @@ from keepalive_py.system import log
 from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
 from keepalive_py.testing.kit_warnings import warn
 
-__all__ = ["load_runnable", "loaded", "vetted"]
+__all__ = ["load_runnable", "loaded", "check_test_files"]
 
 
 def loaded(
@@ -90,13 +90,13 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     return ready
 
 
-def vetted(
-    ready: LoadedConfig, checkout: Checkout, is_own: Callable[[str], bool], *, runs_checks: bool
+def check_test_files(
+    ready: LoadedConfig, checkout: Checkout, belongs_to_test: Callable[[str], bool], *, runs_checks: bool
 ) -> LoadedConfig:
     """Validate the key files and check scripts that matter in a test, and return the amended `ready`.
 
-    These are the files for which `is_own` is true, and with `runs_checks` all scripts of checks. A script
-    that cannot run is listed in `disabled`.
+    These are the files for which `belongs_to_test` is true, and with `runs_checks` all scripts of checks. A
+    script that cannot run is listed in `disabled`.
 
     All other files are assumed to exist on the simulated host.
     """
@@ -109,24 +109,24 @@ def vetted(
                 script = getattr(check, "script", None)
                 if not isinstance(script, Script):
                     continue
-                if runs_checks or ("/" in script.argv[0] and is_own(script.argv[0])):
+                if runs_checks or ("/" in script.argv[0] and belongs_to_test(script.argv[0])):
                     local_script = replace(checkout.script(script), user=None, group=None)
                     checker.check(replace_fields(check, script=local_script))
-    diagnostics = (*ready.diagnostics, *_about_keys(config, is_own))
+    diagnostics = (*ready.diagnostics, *_key_file_diagnostics(config, belongs_to_test))
     return replace(ready, diagnostics=diagnostics, disabled=tuple(checker.disabled))
 
 
-def _about_keys(config: Config, is_own: Callable[[str], bool]) -> Iterator[Diagnostic]:
+def _key_file_diagnostics(config: Config, belongs_to_test: Callable[[str], bool]) -> Iterator[Diagnostic]:
     """Yield the diagnostics about the VRRP and BFD key files that are the test's own."""
     instances = {
         name: instance
         for name, instance in config.vrrp_instances.items()
-        if instance.hmac and all(is_own(key.file) for key in instance.hmac.keys if key.file)
+        if instance.hmac and all(belongs_to_test(key.file) for key in instance.hmac.keys if key.file)
     }
     sessions = {
         name: session
         for name, session in config.bfd_instances.items()
-        if all(is_own(key.file) for key in session.keys if key.file)
+        if all(belongs_to_test(key.file) for key in session.keys if key.file)
     }
-    own = Loaded(replace(config, vrrp_instances=instances, bfd_instances=sessions), (), (), ())
-    yield from read_hmac_keys(read_bfd_passwords(own)).diagnostics
+    with_test_keys = Loaded(replace(config, vrrp_instances=instances, bfd_instances=sessions), (), (), ())
+    yield from read_hmac_keys(read_bfd_passwords(with_test_keys)).diagnostics

@@ -7,11 +7,12 @@ still sees the address of the configuration, and sends it in its Host header.
     checker --operation--> `_perform` --redirected operation--> engine --socket--> backend
 
 If the kit does not speak a check's protocol, the checker does not run. The result is then derived from the
-backend's behaviour (`_follow`).
+backend's behaviour (`_imitate_check`).
 
 Besides servers that the test passes in, there are two kinds of backend:
 
-- A *default* server (`Backend.is_ours`), which the kit creates for a target that the test has not named.
+- A *default* server (`Backend.is_kit_default`), which the kit creates for a target that the test has not
+  named.
 - A *described* server, which the kit builds from the test's `DescribedServer`. Only this kind declares the
   protocol that it stands for, such as "redis". `Backend.protocol` is "" for all other backends.
 """
@@ -35,7 +36,7 @@ from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.testing.backends import Backend, Backends, is_spoken
+from keepalive_py.testing.backends import Backend, Backends, kit_speaks
 from keepalive_py.testing.checkout import Checkout
 from keepalive_py.testing.programs import Programs
 from keepalive_py.testing.sandbox import Sandbox
@@ -90,10 +91,10 @@ class Redirection:
     def _probe(self, checker: Checker, check: CheckConfig, cache: dict[bool, Arguments]) -> Probe:
         """Run one check, and pass each of its operations through `_perform`."""
         assert checker.probe is not None
-        backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
+        backend = self._backends.for_check(check) if isinstance(check, NetworkCheckConfig) else None
         if backend is not None and isinstance(check, NetworkCheckConfig) and _lacks_dialogue(check, backend):
             self._sandbox.allow_check(backend.server.address, backend.server.port)
-            return (yield from _follow(backend, self._backends.blackhole, check))
+            return (yield from _imitate_check(backend, self._backends.blackhole, check))
         arguments = _cached_arguments(checker, check, backend, cache)
         running_check = arguments[0]
         # Drive the checker's generator by hand, as `yield from` would, but with `_perform` in between.
@@ -118,54 +119,56 @@ class Redirection:
         if isinstance(operation, op.Calculate) and self._is_inline:
             return operation.function()
         if isinstance(operation, op.StartTls):
-            operation = self._handshake(operation, backend)
+            operation = self._tls_request(operation, backend)
         if isinstance(operation, op.Run):
             operation = replace(operation, script=self._checkout.script(operation.script))
             # A script that must not run counts as successful.
-            if self._sandbox.is_dead or not self._programs.allow(operation.script):
+            if self._sandbox.is_powered_off or not self._programs.allow(operation.script):
                 return op.Exit(status=0)
         if isinstance(operation, op.Call):
-            return (yield from self._call(operation.check, backend))
+            return (yield from self._call_function(operation.check, backend))
         if backend is not None:
             # The sandbox allows the test's listeners anyway, but a backend that refuses is not listening.
             self._sandbox.allow_check(backend.server.address, backend.server.port)
-            return (yield from _perform_at(backend, self._backends.blackhole, operation, check))
+            return (yield from _perform_at_backend(backend, self._backends.blackhole, operation, check))
         if isinstance(check, NetworkCheckConfig):
-            self._allow(operation, check)
+            self._allow_in_sandbox(operation, check)
         return (yield operation)
 
-    def _call(self, check: CalledCheck, backend: Backend | None) -> Steps:
+    def _call_function(self, check: CalledCheck, backend: Backend | None) -> Steps:
         """Perform a check that calls a function.
 
         A PYTHON_CHECK that really runs gets the address of its backend. For any other such check, the result
         is derived from the backend's protocol and behaviour.
         """
-        is_real = isinstance(check, PythonCheck) and self._programs.runs_checks and not self._sandbox.is_dead
+        is_real = (
+            isinstance(check, PythonCheck) and self._programs.runs_checks and not self._sandbox.is_powered_off
+        )
         if backend is None:
             return (yield op.Call(check)) if is_real else PASSED
-        target = _target_of(backend, self._backends.blackhole)
+        target = _backend_endpoint(backend, self._backends.blackhole)
         if is_real:
             return (yield op.Call(replace(check, target=target)))
         yield op.Connect(target, check.connect_timeout)
         is_described = bool(backend.protocol)
         if not is_described:
-            return (yield from _ask(backend, check.connect_timeout))
+            return (yield from _verdict_by_behaviour(backend, check.connect_timeout))
         if isinstance(check, PythonCheck):
             # The kit cannot know which protocol the function speaks, so only the behaviour counts.
             if backend.server.behaviour == "serve":
                 return PASSED
-            return (yield from _ask(backend, check.connect_timeout))
+            return (yield from _verdict_by_behaviour(backend, check.connect_timeout))
         # The check must agree with the described server in protocol and TLS.
         if check.requires_tls:
-            yield self._handshake(replace(check.handshake(), clean_close=False), backend)
+            yield self._tls_request(replace(check.handshake(), clean_close=False), backend)
         check_protocol = check.EXTRA  # the package extra with the client library is named after the protocol
         if backend.protocol != check_protocol:
             return Failed(Reason.BAD_ANSWER, f"the server speaks {backend.protocol}")
         if backend.server.tls and not check.requires_tls:
             return Failed(Reason.TLS, "the server needs TLS")
-        return (yield from _ask(backend, check.connect_timeout))
+        return (yield from _verdict_by_behaviour(backend, check.connect_timeout))
 
-    def _handshake(self, request: op.StartTls, backend: Backend | None) -> op.StartTls:
+    def _tls_request(self, request: op.StartTls, backend: Backend | None) -> op.StartTls:
         """Return the TLS request for a backend. A certificate of the kit is trusted instead of the check's
         CA.
         """
@@ -176,10 +179,10 @@ class Redirection:
             request, ca_file=authority or (request.ca_file and self._checkout.path(request.ca_file))
         )
 
-    def _allow(self, operation: Operation, check: NetworkCheckConfig) -> None:
+    def _allow_in_sandbox(self, operation: Operation, check: NetworkCheckConfig) -> None:
         """Open the sandbox for a check of loopback, or of an address that the test has named."""
         host = str(check.target.address)
-        if check.target.address.is_loopback or self._sandbox.is_named(host, None):
+        if check.target.address.is_loopback or self._sandbox.is_in_reach(host, None):
             self._sandbox.allow_check(host, check.target.port)
             self._sandbox.allow_check(host, 0)  # a raw socket sends to port 0
             self._sandbox.allows_raw_sockets |= isinstance(operation, RAW_OPERATIONS)
@@ -194,31 +197,32 @@ def _cached_arguments(
     """Return the arguments of the checker's `probe`, which must stay the same between runs.
 
     Digest and regex apply only to pages that the test has set, and it can set them between two runs. So
-    `cache` has one entry for each value of `Backend.has_content`.
+    `cache` has one entry for each value of `Backend.has_custom_pages`.
     """
-    has_content = backend is None or backend.has_content
-    if has_content not in cache:
-        adapted = check if backend is None else _adapt(check, backend)
-        cache[has_content] = (adapted,) if checker.memory is None else (adapted, checker.memory(adapted))
-    return cache[has_content]
+    has_custom_pages = backend is None or backend.has_custom_pages
+    if has_custom_pages not in cache:
+        adapted = check if backend is None else _relax_check(check, backend)
+        cache[has_custom_pages] = (adapted,) if checker.memory is None else (adapted, checker.memory(adapted))
+    return cache[has_custom_pages]
 
 
-def _adapt(check: Any, backend: Backend) -> Any:
+def _relax_check(check: Any, backend: Backend) -> Any:
     """Return the check without the conditions that its backend cannot meet."""
-    if backend.is_ours and getattr(check, "proxy_protocol", None):
+    if backend.is_kit_default and getattr(check, "proxy_protocol", None):
         check = replace(check, proxy_protocol=None)
-    if isinstance(check, HttpCheckConfig) and not backend.has_content:
+    if isinstance(check, HttpCheckConfig) and not backend.has_custom_pages:
         return replace(check, urls=tuple(replace(url, digest=None, regex=None) for url in check.urls))
-    if isinstance(check, ExpectCheck) and backend.is_ours:
+    if isinstance(check, ExpectCheck) and backend.is_kit_default:
         return replace(check, dialogue=ECHO if backend.server.kind == "tcp" else ())
     if isinstance(check, ToaCheck) and check.client is None:
-        # Fix the client, which is otherwise random, so that `_perform_at` can put it into the reply. The
-        # empty `layout` selects the default TCP option for the target's IP version, which fits this client.
+        # Fix the client, which is otherwise random, so that `_perform_at_backend` can put it into the reply.
+        # The empty `layout` selects the default TCP option for the target's IP version, which fits this
+        # client.
         return replace(check, client=TOA_CLIENTS[check.target.address.version], layout="")
     return check
 
 
-def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
+def _backend_endpoint(backend: Backend, blackhole: Server | None) -> Endpoint:
     server = blackhole if blackhole and backend.server.behaviour == "blackhole" else backend.server
     return Endpoint(parse_address(server.address), server.port)
 
@@ -226,27 +230,27 @@ def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
 def _lacks_dialogue(check: NetworkCheckConfig, backend: Backend) -> bool:
     """Tell whether the checker cannot run, because the backend only stands for a server of its protocol."""
     protocol = check.server_protocol()
-    if is_spoken(protocol) or isinstance(check, CalledCheck):
-        return False  # the kit has a dialogue for the protocol, or `_call` handles the check
+    if kit_speaks(protocol) or isinstance(check, CalledCheck):
+        return False  # the kit has a dialogue for the protocol, or `_call_function` handles the check
     # The kit cannot speak the protocol. A default server cannot either, nor can a described server, which
     # only declares the protocol. Against any other backend the checker runs: the test's own server may really
     # speak the protocol, and a server that is described with another protocol should fail the check.
     is_described_as_such = backend.protocol == protocol
-    return backend.is_ours or is_described_as_such
+    return backend.is_kit_default or is_described_as_such
 
 
-def _follow(backend: Backend, blackhole: Server | None, check: NetworkCheckConfig) -> Probe:
+def _imitate_check(backend: Backend, blackhole: Server | None, check: NetworkCheckConfig) -> Probe:
     """Connect to a backend, and return the check result that corresponds to its behaviour."""
-    target = _target_of(backend, blackhole)
+    target = _backend_endpoint(backend, blackhole)
     if check.OVER_UDP:
         yield op.OpenDatagram(target)
     else:
         yield op.Connect(target, check.connect_timeout)
-    verdict: Verdict = yield from _ask(backend, check.connect_timeout)
+    verdict: Verdict = yield from _verdict_by_behaviour(backend, check.connect_timeout)
     return verdict
 
 
-def _ask(backend: Backend, timeout: float) -> Steps:
+def _verdict_by_behaviour(backend: Backend, timeout: float) -> Steps:
     """Send an HTTP request in place of an unknown protocol, and derive a result from the reaction."""
     yield op.Send(b"GET / HTTP/1.0\r\n\r\n", timeout)
     if not (yield op.Receive(MAX_REPLY_BYTES, timeout)):
@@ -254,14 +258,14 @@ def _ask(backend: Backend, timeout: float) -> Steps:
     return Failed(Reason.BAD_ANSWER, "set to fail") if backend.server.behaviour == "fail" else PASSED
 
 
-def _perform_at(
+def _perform_at_backend(
     backend: Backend, blackhole: Server | None, operation: Operation, check: CheckConfig
 ) -> Steps:
     """Perform one operation against a backend, and return its result.
 
     Operations with raw sockets are imitated by ordinary connections, which need no privileges.
     """
-    target = _target_of(backend, blackhole)
+    target = _backend_endpoint(backend, blackhole)
     if isinstance(operation, op.Connect | op.OpenDatagram):
         return (yield replace(operation, target=target, source=ANYWHERE))
     if isinstance(operation, op.SendSyn):
@@ -272,7 +276,7 @@ def _perform_at(
             yield op.Connect(target, operation.timeout)
         return 0.0
     # The kit's default servers do not speak TLS, so the handshake is skipped.
-    if isinstance(operation, op.StartTls) and backend.is_ours:
+    if isinstance(operation, op.StartTls) and backend.is_kit_default:
         return None
     if isinstance(operation, op.RequestWithTcpOption):
         assert isinstance(check, ToaCheck)

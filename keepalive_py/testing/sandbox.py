@@ -46,7 +46,7 @@ FROM_DESCRIPTOR: Final = -1  # the family of a socket that is made from a descri
 NO_DIR_FD: Final = -1
 
 _current: Final[ContextVar[Sandbox | None]] = ContextVar("sandbox", default=None)
-_created: Final[set[Path]] = set()  # the paths that tests have created with `tempfile`
+_temporary_paths: Final[set[Path]] = set()  # the paths that tests have created with `tempfile`
 
 
 class Sandbox:
@@ -55,18 +55,18 @@ class Sandbox:
     `reach` lists what the test allows beyond its own files and listeners: addresses, networks, HOST:PORT,
     URLs and paths. Raises ValueError for another text.
 
-    `refusals` lists what the hook has refused. With `is_dead`, the node has lost its power, and may use
-    nothing.
+    `refusals` lists what the hook has refused. With `is_powered_off`, the node has lost its power, and may
+    use nothing.
     """
 
     def __init__(self, reach: Iterable[str | os.PathLike[str]] = ()) -> None:
         self.refusals: list[str] = []
-        self.is_dead = False
+        self.is_powered_off = False
         self.allows_raw_sockets = False
         self._paths: list[Path] = []
         self._networks: list[IPv4Network | IPv6Network] = []
         self._endpoints: set[tuple[str, int | None]] = set()
-        self._checked: set[tuple[str, int]] = set()
+        self._check_targets: set[tuple[str, int]] = set()
         for name in reach:
             if isinstance(name, os.PathLike) or name.startswith("/"):
                 self.add_path(name)
@@ -77,10 +77,10 @@ class Sandbox:
         """Count a file, or all below a directory, as the test's own."""
         self._paths.append(Path(os.path.realpath(path)))
 
-    def renewed(self) -> Sandbox:
+    def live_copy(self) -> Sandbox:
         """Return a live copy for a restart or another node. It shares the limits and `refusals`."""
         sandbox = copy.copy(self)
-        sandbox.is_dead = False
+        sandbox.is_powered_off = False
         return sandbox
 
     def _add_address(self, name: str) -> None:
@@ -102,7 +102,7 @@ class Sandbox:
         real = Path(os.path.realpath(path))
         return any(real.is_relative_to(root) for root in self._paths) or _is_temporary(real)
 
-    def is_named(self, host: str, port: int | None) -> bool:
+    def is_in_reach(self, host: str, port: int | None) -> bool:
         """Tell whether `reach` names a host and port. `port` None means any port."""
         for named_host, named_port in self._endpoints:
             if host == named_host and (port is None or named_port in (port, None)):
@@ -112,14 +112,14 @@ class Sandbox:
 
     def may_reach(self, host: str, port: int) -> bool:
         """Tell whether `reach` names a peer, or a socket of this process listens there."""
-        return not self.is_dead and (self.is_named(host, port) or _is_own_listener(host, port))
+        return not self.is_powered_off and (self.is_in_reach(host, port) or _is_own_listener(host, port))
 
     def allow_check(self, host: str, port: int) -> None:
         """Let the hook pass the packets of a check."""
-        self._checked.add((host, port))
+        self._check_targets.add((host, port))
 
     def allows_packets(self, host: str, port: int) -> bool:
-        return not self.is_dead and ((host, port) in self._checked or self.may_reach(host, port))
+        return not self.is_powered_off and ((host, port) in self._check_targets or self.may_reach(host, port))
 
 
 def current_sandbox() -> Sandbox | None:
@@ -153,7 +153,7 @@ def _addresses_of(host: str) -> list[Address]:
 
 def _is_temporary(path: Path) -> bool:
     """Tell whether a test has created this path, or it is in a private temporary directory of this user."""
-    if not _created.isdisjoint((path, *path.parents)):
+    if not _temporary_paths.isdisjoint((path, *path.parents)):
         return True
     try:
         base = Path(tempfile.gettempdir()).resolve()
@@ -177,18 +177,18 @@ def _is_own_listener(host: str, port: int) -> bool:
 def _bound_address(descriptor: str) -> Any:
     """Return the address of an IP socket without a peer, or None."""
     try:
-        channel = socket.socket(fileno=int(descriptor))
+        sock = socket.socket(fileno=int(descriptor))
     except OSError:
         return None
     try:
         with contextlib.suppress(OSError):
-            channel.getpeername()
+            sock.getpeername()
             return None
-        return channel.getsockname() if channel.family in IP_FAMILIES else None
+        return sock.getsockname() if sock.family in IP_FAMILIES else None
     except OSError:  # another thread has closed it
         return None
     finally:
-        channel.detach()
+        sock.detach()
 
 
 # The hook. Each rule gets the arguments of its event, and returns what is forbidden about it, or "".
@@ -205,7 +205,7 @@ def _check_path(sandbox: Sandbox, path: Any, directory: int = NO_DIR_FD) -> str:
     )
     if name == os.devnull or is_bytecode:
         return ""
-    return "" if sandbox.owns_path(name) and not sandbox.is_dead else f"change {name}"
+    return "" if sandbox.owns_path(name) and not sandbox.is_powered_off else f"change {name}"
 
 
 def _check_open(sandbox: Sandbox, path: Any, mode: str | None, flags: int) -> str:
@@ -266,7 +266,7 @@ def _is_own_socket_file(sandbox: Sandbox, address: Any) -> bool:
 
 def _check_lookup(sandbox: Sandbox, host: Any, *_: object) -> str:
     name = os.fsdecode(host or "localhost")
-    return "" if _addresses_of(name) or sandbox.is_named(name, None) else f"look up {name}"
+    return "" if _addresses_of(name) or sandbox.is_in_reach(name, None) else f"look up {name}"
 
 
 def _check_program(sandbox: Sandbox, program: Any, arguments: Any, *_: object) -> str:
@@ -326,7 +326,7 @@ def _is_child(pid: int) -> bool:
 def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
     rule = RULES.get(event)
     if event in TEMPORARY_EVENTS and current_sandbox() is None:
-        _created.add(Path(os.path.realpath(os.fsdecode(arguments[0]))))
+        _temporary_paths.add(Path(os.path.realpath(os.fsdecode(arguments[0]))))
     if rule is None:
         return
     sandbox = current_sandbox()
@@ -337,7 +337,7 @@ def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
         action = rule(sandbox, *arguments)
     if action:
         # A killed node still shuts down in the background. Its attempts are refused, but are no mistake.
-        if not sandbox.is_dead:
+        if not sandbox.is_powered_off:
             sandbox.refusals.append(action)
         raise PermissionError(errno.EACCES, f"the test kit does not let the daemon {action}")
 

@@ -284,11 +284,11 @@ class Server:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
             writer.transport.abort()
         elif self.behaviour == "hang":
-            with self._keeping_waiting(writer):
+            with self._withholding_reply(writer):
                 await reader.read(-1)
         else:
             if self.behaviour == "slow":
-                with self._keeping_waiting(writer):
+                with self._withholding_reply(writer):
                     await asyncio.sleep(self.delay)
             await self._converse(reader, writer)
 
@@ -296,7 +296,7 @@ class Server:
         await DIALOGUES[self.kind](self, reader, writer)
 
     @contextlib.contextmanager
-    def _keeping_waiting(self, writer: asyncio.StreamWriter) -> Any:
+    def _withholding_reply(self, writer: asyncio.StreamWriter) -> Any:
         client = tuple(writer.get_extra_info("peername")[:2])
         self._waiting_clients.add(client)
         try:

@@ -76,32 +76,32 @@ class Switch:
             if receiver_segment == segment or not packet.destination.is_multicast:
                 asyncio.get_running_loop().call_later(LATENCY, receiver.deliver, packet)
 
-    def _segment(self, end: RawSocket, address: Address) -> str | None:
+    def _segment(self, sock: RawSocket, address: Address) -> str | None:
         """Return the segment of a socket's link, or None if the link is down or its machine is detached.
 
         A socket that is bound to no interface uses the link that has `address`.
         """
-        machine = end.machine
-        if end.interface:
-            link = machine.link(end.interface)
+        machine = sock.machine
+        if sock.interface:
+            link = machine.link(sock.interface)
         else:
             indexes = (index for index, packed, _ in machine.addresses if packed == address.packed)
             link = next((machine.links[index] for index in indexes), None)
         if link is None or machine in self._detached or not machine.is_running(link.ifindex):
             return None
         name = machine.links[link.base or link.ifindex].name
-        return self.segments.get((end.node, name), name)
+        return self.segments.get((sock.node, name), name)
 
 
 class RawSocket(socket.socket):
     """A fake raw socket with the methods that `vrrp.adverts.sockets` uses.
 
-    Its descriptor is one end of a Unix socket pair. One byte from the other end, `_bell`, keeps it readable
+    Its descriptor is one end of a Unix socket pair. One byte from the other end, `_wakeup`, keeps it readable
     while packets wait.
     """
 
     def __init__(self, switch: Switch, node: str, machine: Machine, protocol: int) -> None:
-        ours, self._bell = socket.socketpair()
+        ours, self._wakeup = socket.socketpair()
         super().__init__(fileno=ours.detach())
         self.setblocking(False)
         self.node = node
@@ -142,7 +142,7 @@ class RawSocket(socket.socket):
     def deliver(self, packet: Packet) -> None:
         if self.fileno() >= 0 and not self._is_filtered:
             if not self._packets:
-                self._bell.send(b"!")
+                self._wakeup.send(b"!")
             self._packets.append(packet)
 
     def recv(self, *_: Any) -> bytes:
@@ -154,7 +154,7 @@ class RawSocket(socket.socket):
         return packet.data, [hops], 0, (str(packet.source), 0, 0, 0)
 
     def _take(self) -> Packet:
-        # Taking the last packet also takes the byte of `_bell`, so the descriptor stops being readable.
+        # Taking the last packet also takes the byte of `_wakeup`, so the descriptor stops being readable.
         if len(self._packets) <= 1:
             super().recv(1)  # raises BlockingIOError if there is none
         return self._packets.popleft()
@@ -162,5 +162,5 @@ class RawSocket(socket.socket):
     def close(self) -> None:
         with contextlib.suppress(ValueError):
             self._switch.receivers.remove(self)
-        self._bell.close()
+        self._wakeup.close()
         super().close()

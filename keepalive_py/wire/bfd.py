@@ -125,27 +125,31 @@ def decode(data: bytes) -> Control:
     """Decode a datagram. Raises WireError, which names the broken rule."""
     if len(data) < PACKET.size:
         raise WireError("shorter than a control packet")
-    first, second, multiplier, length, mine, yours, min_tx, min_rx, echo_rx = PACKET.unpack_from(data)
+    version_and_diagnostic, state_and_flags, multiplier, length, mine, yours, min_tx, min_rx, echo_rx = (
+        PACKET.unpack_from(data)
+    )
     packet = Control(
-        state=State(second >> 6),
+        state=State(state_and_flags >> 6),
         my_discriminator=mine,
         your_discriminator=yours,
-        diagnostic=first & 0x1F,
+        diagnostic=version_and_diagnostic & 0x1F,
         multiplier=multiplier,
         desired_min_tx=min_tx,
         required_min_rx=min_rx,
         required_min_echo_rx=echo_rx,
-        poll=bool(second & POLL),
-        final=bool(second & FINAL),
-        control_plane_independent=bool(second & INDEPENDENT),
-        demand=bool(second & DEMAND),
-        authenticated=bool(second & AUTHENTICATED),
+        poll=bool(state_and_flags & POLL),
+        final=bool(state_and_flags & FINAL),
+        control_plane_independent=bool(state_and_flags & INDEPENDENT),
+        demand=bool(state_and_flags & DEMAND),
+        authenticated=bool(state_and_flags & AUTHENTICATED),
     )
-    _refuse(packet, version=first >> 5, length=length, present=len(data), flags=second)
+    _validate(
+        packet, version=version_and_diagnostic >> 5, length=length, present=len(data), flags=state_and_flags
+    )
     return packet
 
 
-def _refuse(packet: Control, *, version: int, length: int, present: int, flags: int) -> None:
+def _validate(packet: Control, *, version: int, length: int, present: int, flags: int) -> None:
     """Check the rules of RFC 5880 section 6.8.6 that need no session, in its order."""
     rules = (
         (version != VERSION, "another version"),

@@ -44,10 +44,12 @@ FIRST_DEVICE: Final = "dpdk0"
 MAX_WEIGHT: Final = 32767  # the agent takes 16 bits, and DPVS reads them as a signed number
 MAX_UINT32: Final = 0xFFFFFFFF
 SCHEDULERS: Final = ("rr", "wrr", "wlc", "conhash")
-MODES: Final = {
+MODE_BY_FORWARDING: Final = {
     Forwarding.FNAT: "FNAT", Forwarding.NAT: "NAT", Forwarding.DR: "DR", Forwarding.TUN: "TUNNEL",
 }  # fmt: skip
-METHODS: Final = {"MASQ": Forwarding.NAT} | {mode: method for method, mode in MODES.items()}
+FORWARDING_BY_MODE: Final = {"MASQ": Forwarding.NAT} | {
+    mode: method for method, mode in MODE_BY_FORWARDING.items()
+}
 PROXY_NUMBERS: Final = {1: "v1", 2: "v2", 17: "v1-insecure", 18: "v2-insecure"}
 HOST_NETMASK: Final = {Family.INET: MAX_UINT32, Family.INET6: 128}
 # Options that dpvs-agent 1.10.2 accepts but never reports, with the names that they would have in an answer.
@@ -226,7 +228,7 @@ def server_body(destination: Destination) -> Json:
         "ip": str(destination.endpoint.address),
         "port": destination.endpoint.port,
         "weight": destination.weight,
-        "mode": MODES[destination.forwarding],
+        "mode": MODE_BY_FORWARDING[destination.forwarding],
     }
 
 
@@ -271,13 +273,13 @@ def read_service(data: Json) -> Service:
             scheduler=data.get("SchedName", ""),
             persistence_timeout=int(data.get("Timeout", 0)),
             netmask=int(data.get("Netmask", 0)) or HOST_NETMASK[family],
-            options=_options(data),
+            options=_read_options(data),
         )
     except (KeyError, TypeError, ValueError) as error:
         raise WireError(f"DPVS's agent: not a service: {error!r}") from None
 
 
-def _options(data: Json) -> ServiceOptions:
+def _read_options(data: Json) -> ServiceOptions:
     return ServiceOptions(
         syn_proxy=data.get("SynProxy") == "true",
         established_timeout=int(data.get("ConnTimeout", 0)),
@@ -304,10 +306,10 @@ def read_servers_with_stats(data: Json) -> Iterator[tuple[Destination, Json | No
     for entry in reversed(items(data.get("RSs"))):
         try:
             spec = entry["Spec"]
-            if spec["mode"] not in METHODS:
+            if spec["mode"] not in FORWARDING_BY_MODE:
                 raise Foreign(f"a real server by {spec['mode']}")
             if "ip" in spec:
-                yield _server(spec), entry.get("Stats")
+                yield _read_server(spec), entry.get("Stats")
         except (KeyError, TypeError, ValueError) as error:
             raise WireError(f"DPVS's agent: not a real server: {error!r}") from None
 
@@ -320,10 +322,10 @@ def has_unnamed_servers(data: Json) -> bool:
     return any("ip" not in entry["Spec"] for entry in items(data.get("RSs")))
 
 
-def _server(spec: Json) -> Destination:
+def _read_server(spec: Json) -> Destination:
     return Destination(
         endpoint=Endpoint(parse_address(spec["ip"]), int(spec["port"])),
-        forwarding=METHODS[spec["mode"]],
+        forwarding=FORWARDING_BY_MODE[spec["mode"]],
         # An inhibited server gets no new connections, so it is read as weight 0. That differs from the wanted
         # weight, so the server is written again, which clears the flag.
         weight=0 if spec.get("inhibited") else int(spec["weight"]),

@@ -122,7 +122,7 @@ class ResponseReader:
     `status` is None until the headers are complete, and stays None if there are none. `complete` says that
     the response has ended. `has_body` is False for the response to HEAD.
 
-    The parser is a state machine, and `_framing` is the method for the next piece:
+    The parser is a state machine, and `_state` is the method for the next piece:
 
         _headers -+- Content-Length, or no body -> _counted
                   +- chunked --------------------> _chunked -- last chunk -> _trailers
@@ -131,11 +131,11 @@ class ResponseReader:
     """
 
     __slots__ = (
-        "_framing",
+        "_state",
         "_has_body",
-        "_head",
-        "_head_room",
-        "_left",
+        "_buffer",
+        "_header_budget",
+        "_remaining",
         "complete",
         "empty",
         "has_interim",
@@ -148,14 +148,14 @@ class ResponseReader:
         self.status: int | None = None
         self.complete = self.has_interim = False
         self.empty = True
-        self._head = b""  # incomplete headers, or an incomplete line of a chunked body
-        self._head_room = HEADER_LIMIT  # bytes that the headers may still take
-        # `length` is the declared length of the body, or CHUNKED or UNTIL_CLOSED. `_left` counts the bytes
-        # that are still to come of the body or of the present chunk.
-        self.length = self._left = 0
+        self._buffer = b""  # incomplete headers, or an incomplete line of a chunked body
+        self._header_budget = HEADER_LIMIT  # bytes that the headers may still take
+        # `length` is the declared length of the body, or CHUNKED or UNTIL_CLOSED. `_remaining` counts the
+        # bytes that are still to come of the body or of the present chunk.
+        self.length = self._remaining = 0
         # A plain function instead of a bound method, which would form a reference cycle. The reader could
         # then be freed only by the garbage collector.
-        self._framing: Callable[[ResponseReader, bytes], bytes] = ResponseReader._headers
+        self._state: Callable[[ResponseReader, bytes], bytes] = ResponseReader._headers
 
     def feed(self, piece: bytes) -> bytes:
         """Return the part of `piece` that belongs to the body. An empty piece is the end of the stream."""
@@ -163,55 +163,55 @@ class ResponseReader:
             self.complete = True
             return b""
         self.empty = False
-        return self._framing(self, piece)
+        return self._state(self, piece)
 
     @property
     def has_too_many_headers(self) -> bool:
-        return self._framing is ResponseReader._headers and len(self._head) > self._head_room
+        return self._state is ResponseReader._headers and len(self._buffer) > self._header_budget
 
     @property
     def missing(self) -> int:
         """The bytes that an ended response lacks of its declared length."""
-        return self._left if self._framing is ResponseReader._counted else 0
+        return self._remaining if self._state is ResponseReader._counted else 0
 
     def _headers(self, piece: bytes) -> bytes:
-        head = self._head + piece
+        head = self._buffer + piece
         while True:
             end = end_of_headers(head)
-            if not 0 < end <= self._head_room:
+            if not 0 < end <= self._header_budget:
                 # Wait for the rest of the headers. If they are too large, end the response without a status.
-                self._head = head
-                self.complete = len(head) > self._head_room
+                self._buffer = head
+                self.complete = len(head) > self._header_budget
                 return b""
             parse = parse_headers if end <= MAX_CACHED_HEAD else parse_headers.__wrapped__
-            status, self._left = parse(head[:end])
+            status, self._remaining = parse(head[:end])
             is_interim = status is not None and 100 <= status < 200 and status != SWITCHING_PROTOCOLS
             if not is_interim:
                 break
             head = head[end:]
             self.has_interim = True
-            self._head_room -= end
+            self._header_budget -= end
         if not self._has_body:
-            self._left = 0
-        self._head = b""
+            self._remaining = 0
+        self._buffer = b""
         self.status = status
-        self.length = self._left
-        if self._left == CHUNKED:
-            self._left = 0
-            self._framing = ResponseReader._chunked
-        elif self._left == UNTIL_CLOSED:
-            self._framing = ResponseReader._until_closed
+        self.length = self._remaining
+        if self._remaining == CHUNKED:
+            self._remaining = 0
+            self._state = ResponseReader._chunked
+        elif self._remaining == UNTIL_CLOSED:
+            self._state = ResponseReader._until_closed
         else:
-            self._framing = ResponseReader._counted
-        return self._framing(self, head[end:])
+            self._state = ResponseReader._counted
+        return self._state(self, head[end:])
 
     def _until_closed(self, piece: bytes) -> bytes:
         return piece
 
     def _counted(self, piece: bytes) -> bytes:
-        body = piece[: self._left]
-        self._left -= len(body)
-        self.complete = self._left == 0
+        body = piece[: self._remaining]
+        self._remaining -= len(body)
+        self.complete = self._remaining == 0
         return body
 
     # Chunks (RFC 9112 section 7.1) are only read to find the end of the body, and returned unchanged.
@@ -219,14 +219,13 @@ class ResponseReader:
     def _chunked(self, piece: bytes) -> bytes:
         """Read chunks.
 
-        `_head` buffers an incomplete size line. `_left` counts the remaining bytes of the present chunk,
-        including its line end.
+        `_buffer` holds an incomplete size line. `_remaining` includes the line end of the present chunk.
         """
         position = 0
         while position < len(piece) and not self.complete:
-            if self._left:
-                step = min(self._left, len(piece) - position)
-                self._left -= step
+            if self._remaining:
+                step = min(self._remaining, len(piece) - position)
+                self._remaining -= step
                 position += step
             else:
                 position = self._size_line(piece, position)
@@ -238,21 +237,21 @@ class ResponseReader:
         After an invalid line, the body ends with the connection.
         """
         end = piece.find(b"\n", position) + 1 or len(piece)
-        self._head += piece[position:end]
-        if not self._head.endswith(b"\n"):
-            if len(self._head) > CHUNK_LINE_LIMIT:
-                self._framing = ResponseReader._until_closed
+        self._buffer += piece[position:end]
+        if not self._buffer.endswith(b"\n"):
+            if len(self._buffer) > CHUNK_LINE_LIMIT:
+                self._state = ResponseReader._until_closed
             return end
-        size = CHUNK_SIZE.fullmatch(self._head)
-        line_end = 2 if self._head.endswith(b"\r\n") else 1
-        self._head = b""
+        size = CHUNK_SIZE.fullmatch(self._buffer)
+        line_end = 2 if self._buffer.endswith(b"\r\n") else 1
+        self._buffer = b""
         if size is None:
-            self._framing = ResponseReader._until_closed
+            self._state = ResponseReader._until_closed
             return len(piece)
-        self._left = int(size[1], 16) + line_end
-        if self._left == line_end:  # size 0: the last chunk
-            self._left = 0
-            self._framing = ResponseReader._trailers
+        self._remaining = int(size[1], 16) + line_end
+        if self._remaining == line_end:  # size 0: the last chunk
+            self._remaining = 0
+            self._state = ResponseReader._trailers
             return end + len(self._trailers(piece[end:]))
         return end
 
@@ -261,10 +260,10 @@ class ResponseReader:
         position = 0
         while position < len(piece) and not self.complete:
             end = piece.find(b"\n", position) + 1 or len(piece)
-            self._head += piece[position:end]
+            self._buffer += piece[position:end]
             position = end
-            if self._head in (b"\r\n", b"\n"):
+            if self._buffer in (b"\r\n", b"\n"):
                 self.complete = True
-            if self._head.endswith(b"\n") or len(self._head) > CHUNK_LINE_LIMIT:
-                self._head = b""
+            if self._buffer.endswith(b"\n") or len(self._buffer) > CHUNK_LINE_LIMIT:
+                self._buffer = b""
         return piece[:position]

@@ -91,21 +91,28 @@ class Reply(NamedTuple):
 
 def ip_packet(source: Address, target: Address, protocol: int, payload: bytes, hops: int = 64) -> bytes:
     """Encode a packet that must not be fragmented."""
-    ends = source.packed + target.packed
+    addresses = source.packed + target.packed
     if source.version == 6:
-        return struct.pack(">IHBB", 6 << 28, len(payload), protocol, hops) + ends + payload
+        return struct.pack(">IHBB", 6 << 28, len(payload), protocol, hops) + addresses + payload
     head = struct.pack(">BBHHHBB", 0x45, 0, 20 + len(payload), 0, DONT_FRAGMENT, hops, protocol)
-    return head + checksum(head + ends).to_bytes(2) + ends + payload
+    return head + checksum(head + addresses).to_bytes(2) + addresses + payload
 
 
 def _checksummed_packet(
-    source: Address, target: Address, protocol: int, body: bytes, at: int, hops: int = 64
+    source: Address, target: Address, protocol: int, body: bytes, checksum_offset: int, hops: int = 64
 ) -> bytes:
-    """Return an IP packet with `body`, after writing the body's checksum into it at offset `at`."""
+    """Return an IP packet with `body`, after writing the body's checksum into it at offset
+    `checksum_offset`."""
     pseudo_header = source.packed + target.packed + struct.pack(">II", len(body), protocol)
     # In UDP a checksum of 0 means "no checksum", so its equivalent 0xFFFF is sent (RFC 768).
     total = checksum(pseudo_header + body) or 0xFFFF
-    return ip_packet(source, target, protocol, body[:at] + total.to_bytes(2) + body[at + 2 :], hops)
+    return ip_packet(
+        source,
+        target,
+        protocol,
+        body[:checksum_offset] + total.to_bytes(2) + body[checksum_offset + 2 :],
+        hops,
+    )
 
 
 def segment(
@@ -118,7 +125,7 @@ def segment(
 
 def datagram(source: Endpoint, target: Endpoint, payload: bytes = b"") -> bytes:
     head = struct.pack(">HHHH", source.port, target.port, UDP_HEADER + len(payload), 0)
-    return _checksummed_packet(source.address, target.address, UDP, head + payload, at=6)
+    return _checksummed_packet(source.address, target.address, UDP, head + payload, checksum_offset=6)
 
 
 def encapsulated(inner: bytes, source: Endpoint, server: Address, tunnel: Tunnel) -> bytes:
@@ -138,14 +145,14 @@ def encapsulated(inner: bytes, source: Endpoint, server: Address, tunnel: Tunnel
 
 def overhead(server: Address, tunnel: Tunnel) -> int:
     """Return the bytes that IPVS adds to each packet."""
-    more = 0
+    tunnel_headers = 0
     if tunnel.type is TunnelType.GUE:
-        more = UDP_HEADER + GUE_HEADER
+        tunnel_headers = UDP_HEADER + GUE_HEADER
         if tunnel.checksum & TunnelChecksum.REMCSUM:
-            more += 8  # the GUE option for remote checksum offload
+            tunnel_headers += 8  # the GUE option for remote checksum offload
     elif tunnel.type is TunnelType.GRE:
-        more = GRE_HEADER_WITH_CHECKSUM if tunnel.checksum else GRE_HEADER
-    return IP_HEADER[server.version] + more
+        tunnel_headers = GRE_HEADER_WITH_CHECKSUM if tunnel.checksum else GRE_HEADER
+    return IP_HEADER[server.version] + tunnel_headers
 
 
 def who_has(address: Address, source: Address, own_mac: bytes) -> tuple[int, bytes]:
@@ -157,7 +164,7 @@ def who_has(address: Address, source: Address, own_mac: bytes) -> tuple[int, byt
     group = IPv6Address(SOLICITED_NODE | int(address) & 0xFFFFFF)
     source_link_layer_option = b"\x01\x01" + own_mac
     body = bytes([SOLICITATION]) + bytes(7) + address.packed + source_link_layer_option
-    return ETHERTYPE[6], _checksummed_packet(source, group, ICMP6, body, at=2, hops=255)
+    return ETHERTYPE[6], _checksummed_packet(source, group, ICMP6, body, checksum_offset=2, hops=255)
 
 
 def request_destination_mac(address: Address) -> bytes:

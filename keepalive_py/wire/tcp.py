@@ -152,13 +152,13 @@ class Client:
         if segment is None or self.state in (State.REFUSED, State.RESET):
             return
         if self.state is State.OPENING:
-            self._opening(segment)
+            self._receive_while_opening(segment)
         elif segment.flags & RST:
             self.state = State.RESET
         else:
-            self._open(segment)
+            self._receive_while_open(segment)
 
-    def _opening(self, segment: Segment) -> None:
+    def _receive_while_opening(self, segment: Segment) -> None:
         if not segment.flags & ACK or segment.ack != (self._seq + 1) % MODULUS:
             return
         if segment.flags & RST:
@@ -170,7 +170,7 @@ class Client:
             self.deadline = float("inf")
             self._push(ACK, self._option_in(SegmentKind.ACK))
 
-    def _open(self, segment: Segment) -> None:
+    def _receive_while_open(self, segment: Segment) -> None:
         if segment.flags & SYN:  # our ACK was lost
             self._push(ACK, self._option_in(SegmentKind.ACK))
             return

@@ -85,12 +85,12 @@ def encode(advert: Advert, pseudo: bytes = b"") -> bytes:
     """Encode the packet. Its checksum covers the pseudo header `pseudo` and the packet.
 
     For IPv6 the kernel overwrites the checksum with its own."""
-    first = advert.version << 4 | advert.type
+    version_and_type = advert.version << 4 | advert.type
     timing = advert.interval & 0x0FFF
     if advert.version == 2:
         timing = advert.authentication << 8 | advert.interval & 0xFF
     header = HEADER.pack(
-        first, advert.virtual_router_id, advert.priority, len(advert.addresses), timing, 0
+        version_and_type, advert.virtual_router_id, advert.priority, len(advert.addresses), timing, 0
     )  # fmt: skip
     rest = b"".join(address.packed for address in advert.addresses)
     if has_password(advert):
@@ -109,23 +109,23 @@ def decode(packet: bytes, family: int) -> Advert:
     Raises WireError if it is too short or has an unknown version."""
     if len(packet) < HEADER.size:
         raise WireError(f"packet too short ({len(packet)} bytes)")
-    first, router, priority, count, timing, _checksum = HEADER.unpack_from(packet)
-    version = first >> 4
+    version_and_type, router, priority, count, timing, _checksum = HEADER.unpack_from(packet)
+    version = version_and_type >> 4
     if version not in (2, 3):
         raise WireError(f"unknown version {version}")
     size = 4 if family == 4 else 16
-    kind = IPv4Address if family == 4 else IPv6Address
+    address_class = IPv4Address if family == 4 else IPv6Address
     end = HEADER.size + count * size  # of the addresses
     password_length = AUTHENTICATION_LENGTH if version == 2 and family == 4 else 0
     if len(packet) < end + password_length:
         raise WireError(f"packet too short ({len(packet)} bytes for {count} addresses)")
     return Advert(
         version=version,
-        type=first & 0x0F,
+        type=version_and_type & 0x0F,
         virtual_router_id=router,
         priority=priority,
         interval=timing & (0xFF if version == 2 else 0x0FFF),
-        addresses=tuple(kind(packet[at : at + size]) for at in range(HEADER.size, end, size)),
+        addresses=tuple(address_class(packet[at : at + size]) for at in range(HEADER.size, end, size)),
         authentication=timing >> 8 if version == 2 else 0,
         password=packet[end : end + password_length],
     )
@@ -152,35 +152,35 @@ def authentication_header(header: bytes, packet: bytes, sequence: int, password:
     address, as in keepalived."""
     spi = int.from_bytes(header[12:16], "big")
     # 4 is the length of the AH header in 32-bit words, minus 2.
-    plain = AH.pack(PROTOCOL_VRRP, 4, 0, spi, sequence, bytes(ICV_LENGTH))
-    return plain[:-ICV_LENGTH] + integrity_value(header, plain, packet, password)
+    unsigned_ah = AH.pack(PROTOCOL_VRRP, 4, 0, spi, sequence, bytes(ICV_LENGTH))
+    return unsigned_ah[:-ICV_LENGTH] + integrity_value(header, unsigned_ah, packet, password)
 
 
-def integrity_value(header: bytes, plain: bytes, packet: bytes, password: bytes) -> bytes:
+def integrity_value(header: bytes, unsigned_ah: bytes, packet: bytes, password: bytes) -> bytes:
     """Compute the integrity check value (ICV) of AH: the first 96 bits of HMAC-MD5 (RFC 2403).
 
-    `header` is the IPv4 header, and `plain` the AH header with an ICV of zeros. The fields that may change in
-    transit count as 0: TOS, fragment, checksum, and for unicast also the TTL.
+    `header` is the IPv4 header, and `unsigned_ah` the AH header with an ICV of zeros. The fields that may
+    change in transit count as 0: TOS, fragment, checksum, and for unicast also the TTL.
     """
     is_multicast = header[16] >> 4 == 0xE  # the destination is in 224.0.0.0/4
     ttl = header[8] if is_multicast else 0
     # Version, TOS, length and identification, fragment, TTL, protocol, checksum, addresses.
-    fixed = bytes((header[0], 0, *header[2:6], 0, 0, ttl, header[9], 0, 0, *header[12:20]))
+    immutable_fields = bytes((header[0], 0, *header[2:6], 0, 0, ttl, header[9], 0, 0, *header[12:20]))
     key = password[:AUTHENTICATION_LENGTH].ljust(AUTHENTICATION_LENGTH, b"\0")
-    return hmac.digest(key, fixed + plain + packet, "md5")[:ICV_LENGTH]
+    return hmac.digest(key, immutable_fields + unsigned_ah + packet, "md5")[:ICV_LENGTH]
 
 
 def read_authentication_header(header: bytes, content: bytes, password: bytes) -> tuple[int, bytes]:
     """Return sequence number and VRRP packet. Raises WireError for a wrong SPI or integrity value."""
     if len(content) < AH_LENGTH:
         raise WireError("AH header too short")
-    following, length, _reserved, spi, sequence, received = AH.unpack_from(content)
+    next_header, length, _reserved, spi, sequence, received = AH.unpack_from(content)
     packet = content[AH_LENGTH:]
-    if following != PROTOCOL_VRRP or length != 4:
+    if next_header != PROTOCOL_VRRP or length != 4:
         raise WireError("invalid AH header")
     if spi != int.from_bytes(header[12:16], "big"):
         raise WireError("AH: the SPI is not the source address")
-    plain = content[: AH_LENGTH - ICV_LENGTH] + bytes(ICV_LENGTH)
-    if not hmac.compare_digest(received, integrity_value(header, plain, packet, password)):
+    unsigned_ah = content[: AH_LENGTH - ICV_LENGTH] + bytes(ICV_LENGTH)
+    if not hmac.compare_digest(received, integrity_value(header, unsigned_ah, packet, password)):
         raise WireError("AH: wrong integrity value (another password?)")
     return sequence, packet

@@ -290,7 +290,7 @@ def test_a_value_stays_one_value(keyword, text):
     editor.set(keyword, text, server="10.0.0.1")
     assert len(editor.changes()) == 1
     editor.save()
-    check = load(MAIN)._loaded.own.written.config.virtual_servers[0].real_servers[0].checks[0]
+    check = load(MAIN)._loaded.shown.written.config.virtual_servers[0].real_servers[0].checks[0]
     assert text in (
         check.virtualhost,
         check.urls[0].path,
