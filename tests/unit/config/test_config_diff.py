@@ -8,7 +8,7 @@ from strategies import configs, loaded
 
 from keepalive_py.config.tools.diff import diff, service_name
 
-LAWS = settings(deadline=None, suppress_health_check=list(HealthCheck), max_examples=50)
+PROPERTY_TEST = settings(deadline=None, suppress_health_check=list(HealthCheck), max_examples=50)
 
 OLD = """
 global_defs {
@@ -44,13 +44,13 @@ def changes(*replacements):
     return [str(change) for change in diff(loaded(OLD).config, loaded(new).config)]
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs())
 def test_a_configuration_does_not_differ_from_itself(config):
     assert diff(config, config) == []
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs(), configs())
 def test_what_is_added_one_way_is_removed_the_other(one, other):
     there = [str(change)[2:] for change in diff(one, other) if str(change)[0] == "+"]
@@ -58,7 +58,7 @@ def test_what_is_added_one_way_is_removed_the_other(one, other):
     assert sorted(there) == sorted(back)
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs())
 def test_the_order_of_services_and_servers_does_not_count(config):
     services = [
@@ -107,7 +107,7 @@ def test_services_servers_and_checks_that_come_and_go():
     ]
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs(), configs())
 def test_every_field_of_the_globals_that_differs_is_told(one, other):
     old, new = one.global_defs, other.global_defs
@@ -120,7 +120,7 @@ def test_every_field_of_the_globals_that_differs_is_told(one, other):
     assert len(told) == len(differing)
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs(), configs())
 def test_services_that_differ_are_told(one, other):
     old, new = by_name(one), by_name(other)

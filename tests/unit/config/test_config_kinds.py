@@ -200,7 +200,7 @@ def test_what_is_written_is_read_again(kind_class):
     kind = _example(kind_class)
 
     @given(values(kind))
-    def law(value):
+    def round_trip(value):
         text = kind.write(value)
         try:
             again = kind.parse(_line_of(text, kind))
@@ -210,7 +210,7 @@ def test_what_is_written_is_read_again(kind_class):
             again = bad.used
         assert kind.write(again) == text
 
-    law()
+    round_trip()
 
 
 @given(hex_patterns())

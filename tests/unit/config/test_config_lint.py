@@ -28,7 +28,7 @@ def found(more="", server=SOUND, protocol="TCP", kind="NAT", before="", after=""
     return [each.code for each in lint(loaded(text).config)]
 
 
-def test_a_sound_configuration_has_no_doubts():
+def test_a_sound_configuration_has_no_warnings():
     assert found() == []
 
 
@@ -68,16 +68,16 @@ def test_a_sound_configuration_has_no_doubts():
         ("same-service-twice", {"after": SERVICE.format(protocol="TCP", kind="NAT", more="", server=SOUND)}),
     ],
 )
-def test_a_doubtful_setting_is_told(code, setting):
+def test_a_warningful_setting_is_told(code, setting):
     assert code in found(**setting)
 
 
 def test_the_place_is_told():
     text = SERVICE.format(protocol="TCP", kind="NAT", more="", server="weight 1")
 
-    (doubt,) = lint(loaded(text).config)
+    (warning,) = lint(loaded(text).config)
 
-    assert doubt.subject.line == 8
+    assert warning.subject.line == 8
 
 
 def test_the_same_check_at_two_paces_in_two_services():
@@ -87,7 +87,7 @@ def test_the_same_check_at_two_paces_in_two_services():
     assert found(after=other.replace("delay_loop 20", "")) == []
 
 
-def test_every_doubt_is_explained():
+def test_every_warning_is_explained():
     root = Path(__file__).resolve().parents[3]
     codes = re.findall(r'_warning\(\s*"([a-z-]+)"', (root / "keepalive_py/config/tools/lint.py").read_text())
     docs = (root / "docs/reference-api.md").read_text()
@@ -95,7 +95,7 @@ def test_every_doubt_is_explained():
     assert [code for code in codes if f"`{code}`" not in docs] == []
 
 
-def test_each_remedy_for_clients_that_stay_ends_the_doubt():
+def test_each_remedy_for_clients_that_stay_ends_the_warning():
     udp = {"protocol": "UDP", "server": "DNS_CHECK { }"}
     assert found(**udp, before="global_defs {\nlvs_move_flows\n}\n") == found("ops", **udp) == []
     assert found("inhibit_on_failure\n lb_algo mh\n mh-fallback") == []

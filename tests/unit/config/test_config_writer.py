@@ -6,16 +6,16 @@ from strategies import configs, loaded
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.tools.writer import write
 
-LAWS = settings(deadline=None, suppress_health_check=list(HealthCheck))
+PROPERTY_TEST = settings(deadline=None, suppress_health_check=list(HealthCheck))
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs())
 def test_what_is_written_is_read_as_the_same(config):
     assert loaded(write(config)).config == config
 
 
-@LAWS
+@PROPERTY_TEST
 @given(configs())
 def test_what_was_written_once_is_written_the_same_again(config):
     text = write(config)

@@ -1,4 +1,4 @@
-"""Laws for each declared keyword: no part of its line is dropped silently, and advice can be followed."""
+"""For each declared keyword: no part of its line is dropped silently, and advice can be followed."""
 
 import contextlib
 

@@ -1,4 +1,4 @@
-"""BFD control packets: laws, a captured packet, and every rule that discards one."""
+"""BFD control packets: property tests, a captured packet, and every rule that discards one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""DNS messages: laws, and bytes known to be right."""
+"""DNS messages: property tests, and bytes known to be right."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""ICMP echo: laws, and bytes known to be right."""
+"""ICMP echo: property tests, and bytes known to be right."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""VRRP packets against the bytes that keepalived sends, and hypothesis for the way back."""
+"""VRRP packets against the bytes that keepalived sends, and hypothesis for the round trip."""
 
 from __future__ import annotations
 
