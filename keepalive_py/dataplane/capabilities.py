@@ -46,7 +46,7 @@ SPLIT_PERSISTENCE: Final = (
 class Feature:
     """Something that a configuration can ask for, and that not every host can do.
 
-    - `places` returns the services of a configuration that use the feature, or "" for the whole node.
+    - `locations` returns the services of a configuration that use the feature, or "" for the whole node.
     - `needs` has the forwarders that can have the feature, each with what the kernel must provide.
     - `kind` is the kind of problem as which a lack is reported.
     - With `harms_clients`, a reload that adds the feature is refused where it is impossible.
@@ -55,7 +55,7 @@ class Feature:
     - `on_dpvs` says what DPVS does instead."""
 
     name: str
-    places: Callable[[Config], Iterable[str]]
+    locations: Callable[[Config], Iterable[str]]
     needs: Mapping[str, tuple[Facility, ...]]
     kind: str = ""
     harms_clients: bool = False
@@ -153,7 +153,7 @@ OBSERVING: Final = Feature(
     "`observe_clients`", _services_if(lambda vs, _: vs.observe_clients), IN_LINUX, "clients_unobserved"
 )
 HANDSHAKE_RULES: Final = Feature(
-    "counting handshakes", OBSERVING.places, {IPVS: (Facility.RULES, Facility.FIB), NFTABLES: ()}
+    "counting handshakes", OBSERVING.locations, {IPVS: (Facility.RULES, Facility.FIB), NFTABLES: ()}
 )
 RELAYED_CHECKS: Final = Feature(
     "`check_via_service` with DR or TUN",
@@ -256,7 +256,7 @@ class Capabilities(Component):
         self._config = Config()
         # A cache of the facilities that the kernel has. A missing facility is not cached, because its module
         # may be installed later.
-        self._present: set[Facility] = set()
+        self._known_facilities: set[Facility] = set()
         self._lacks: dict[str, str] = {}
         self._condition = Condition()
 
@@ -286,14 +286,14 @@ class Capabilities(Component):
 
     async def _find_outages(self, config: Config) -> list[str]:
         """Return the running services that would serve no client."""
-        closed = await self._find_closed(config)
-        if not closed:
+        serverless = await self._find_serverless(config)
+        if not serverless:
             return []
         serving = set(_services(self._config, self._config.virtual_servers))
-        serving.difference_update(await self._find_closed(self._config))
-        return [service for service in dict.fromkeys(closed) if service in serving]
+        serving.difference_update(await self._find_serverless(self._config))
+        return [service for service in dict.fromkeys(serverless) if service in serving]
 
-    async def _find_closed(self, config: Config) -> list[str]:
+    async def _find_serverless(self, config: Config) -> list[str]:
         """Return the services that would get no server under `config`.
 
         There are two causes: the service's access list cannot be installed, or `config` replaces all its
@@ -301,16 +301,16 @@ class Capabilities(Component):
         """
         lack = await self._find_lack(ACCESS_LISTS, config)
         unguarded = (vs for vs, policy in Policies(config).guarded if lack or policy.fault)
-        closed = list(_services(config, unguarded))
+        serverless = list(_services(config, unguarded))
         if self.forwarder not in TITLES:
-            return closed
+            return serverless
         running = {vs_name(vs): vs for vs in self._config.virtual_servers}
         for vs in config.virtual_servers:
             before = running.get(vs_name(vs))
             if before is not None and _replaces_all_servers(before, vs):
                 emptied = (slot for slot in slots(vs, config) if takes_no_server(vs, slot, self.forwarder))
-                closed += (str(slot.service.key) for slot in emptied)
-        return closed
+                serverless += (str(slot.service.key) for slot in emptied)
+        return serverless
 
     async def find_harms(self, config: Config) -> list[str]:
         """Return each service that this host cannot run, with the feature and what it needs."""
@@ -320,7 +320,7 @@ class Capabilities(Component):
                 continue
             lack = await self._find_lack(feature, config)
             if lack:
-                harms += (f"{where}: {lack}" for where in feature.places(config))
+                harms += (f"{where}: {lack}" for where in feature.locations(config))
         if self.forwarder in (IPVS, PATCHED):
             harms += await _find_missing_modules(config)
         return harms
@@ -335,7 +335,7 @@ class Capabilities(Component):
     async def prepare_pools(self, change: PoolChange) -> None:
         self._config = change.config
         asked = [feature for feature in FEATURES if not _is_reported_by_writer(feature)]
-        altered = [feature for feature in asked if change.alters(partial(_places_of, feature))]
+        altered = [feature for feature in asked if change.alters(partial(_locations_of, feature))]
         for feature in altered:
             self._lacks[feature.name] = await self._find_lack(feature, change.config)
         if altered:
@@ -347,7 +347,9 @@ class Capabilities(Component):
         if not feature.kind or not lack or is_useless:
             return []
         remedy = "remove it; or provide that, and reload"
-        return [Problem(feature.kind, lack, where, remedy=remedy) for where in feature.places(self._config)]
+        return [
+            Problem(feature.kind, lack, where, remedy=remedy) for where in feature.locations(self._config)
+        ]
 
     async def _find_lack(self, feature: Feature, config: Config) -> str:
         if self.forwarder not in TITLES or not _is_used(feature, config):
@@ -355,7 +357,7 @@ class Capabilities(Component):
         if lack := self.lack_of_forwarder(feature):
             return lack
         for facility in feature.needs[self.forwarder]:
-            if facility not in self._present:
+            if facility not in self._known_facilities:
                 namespace = config.global_defs.net_namespace_ipvs
                 evidence = await asyncio.to_thread(find_lack, facility, namespace)
                 if evidence:
@@ -363,16 +365,16 @@ class Capabilities(Component):
                 # "" proves that the facility is there. None means that the test was inconclusive: the feature
                 # is then tried, and the test is repeated next time.
                 if evidence is not None:
-                    self._present.add(facility)
+                    self._known_facilities.add(facility)
         return ""
 
 
-def _places_of(feature: Feature, config: Config) -> list[str]:
-    return list(feature.places(config))
+def _locations_of(feature: Feature, config: Config) -> list[str]:
+    return list(feature.locations(config))
 
 
 def _is_used(feature: Feature, config: Config) -> bool:
-    return next(iter(feature.places(config)), None) is not None
+    return next(iter(feature.locations(config)), None) is not None
 
 
 def _is_reported_by_writer(feature: Feature) -> bool:
@@ -411,9 +413,9 @@ def find_misfits(config: Config, forwarder: str) -> Misfits:
     for feature in FEATURES:
         lack = capabilities.lack_of_forwarder(feature)
         if lack and feature.harms_clients:
-            refused += (f"{where}: {lack}" for where in feature.places(config))
+            refused += (f"{where}: {lack}" for where in feature.locations(config))
         elif lack and feature.kind and not feature.serves:
-            unused += (f"{where}: {lack}" if where else lack for where in feature.places(config))
+            unused += (f"{where}: {lack}" if where else lack for where in feature.locations(config))
     return Misfits(refused, unused + _find_ineffective_combinations(config, forwarder))
 
 
@@ -444,10 +446,10 @@ async def _find_missing_modules(config: Config) -> list[str]:
         if vs.persistence_timeout and vs.persistence_engine:
             users.setdefault(f"pe_{vs.persistence_engine}", []).append(vs)
     harms: list[str] = []
-    for name, blocks in users.items():
+    for name, virtual_servers in users.items():
         if name != "none" and await _lacks_module(f"ip_vs_{name}"):
             lack = f"`{name.removeprefix('pe_')}` needs the module ip_vs_{name}, which this kernel lacks"
-            harms += (f"{where}: {lack}" for where in _services(config, blocks))
+            harms += (f"{where}: {lack}" for where in _services(config, virtual_servers))
     return harms
 
 

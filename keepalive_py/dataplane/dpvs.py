@@ -104,8 +104,8 @@ class DpvsDataplane:
 
     async def _read(self) -> Table:
         # DPVS may have restarted and lost its addresses and routes, so they are added again when needed.
-        self._addresses.doubt()
-        self._network.doubt()
+        self._addresses.invalidate()
+        self._network.invalidate()
         # The first reading finds the services of an earlier process. Their addresses become ours to remove.
         is_first = bool(self._table.inherited)
         table = await self._table.read()
@@ -138,15 +138,15 @@ class DpvsDataplane:
                 await self._saved.before_writing(services)
             if services or any(isinstance(step, DeleteService) for step in steps):
                 self._save_soon()
-            for key, own in by_service.items():
-                refusals += await self._run(key, own)
+            for key, service_steps in by_service.items():
+                refusals += await self._apply_to_service(key, service_steps)
             refusals = await self._without_satisfied(refusals)
             if refusals or any(isinstance(step, DeleteService | DeleteLocalAddress) for step in steps):
                 await self._addresses.remove_unused(self._table.entries)
         positions = {id(step): index for index, step in enumerate(steps)}
         return sorted(refusals, key=lambda refusal: positions[id(refusal.step)])
 
-    async def _run(self, key: ServiceKey, steps: Iterable[Step]) -> list[StepError]:
+    async def _apply_to_service(self, key: ServiceKey, steps: Iterable[Step]) -> list[StepError]:
         """Execute the steps on one service."""
         requests = []
         refusals = []
@@ -173,7 +173,7 @@ class DpvsDataplane:
         """Refuse what DPVS would accept without becoming as desired. Raises Inexpressible."""
         table = self._table
         key = service.key
-        if key in table.with_unnamed:
+        if key in table.with_ipv6_servers:
             raise Inexpressible(f"it has IPv6 real servers, which DPVS's agent cannot list: {RECREATE}")
         has_servers = key in table.written and table.entries[key].destinations
         if has_servers and wire.changes_limit(table.written[key], service):
@@ -194,9 +194,9 @@ class DpvsDataplane:
             await self._client.send(reminder.method, reminder.path, reminder.body)
             answer = await self._client.send(request.method, request.path, request.body)
         if not answer.ok and len(request.steps) > 1:
-            alone = [wire.request(step, self.agent.device) for step in request.steps]
+            single_requests = [wire.request(step, self.agent.device) for step in request.steps]
             refusals = []
-            for single in alone:
+            for single in single_requests:
                 refusals += await self._request(key, single)
             return refusals
         refusal = _refusal(request.steps[0], answer)

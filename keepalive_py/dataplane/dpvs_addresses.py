@@ -29,7 +29,7 @@ class DeviceAddresses:
         self._ours: set[DeviceAddress] = set()
         self._confirmed: set[DeviceAddress] = set()  # added since the last reading of the table
 
-    def doubt(self) -> None:
+    def invalidate(self) -> None:
         """Assume that DPVS has restarted and lost the addresses. Each is added again when a step needs it."""
         self._confirmed.clear()
 

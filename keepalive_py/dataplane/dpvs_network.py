@@ -24,7 +24,7 @@ class DeviceNetwork:
         self._entries = list(wire.network_entries(agent))
         self._confirmed: set[Family] = set()
 
-    def doubt(self) -> None:
+    def invalidate(self) -> None:
         """Assume that DPVS has restarted and lost everything. It is added again when a step needs it."""
         self._confirmed.clear()
 

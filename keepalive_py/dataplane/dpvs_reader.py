@@ -1,7 +1,7 @@
 """The table of DPVS: what its agent reports, completed with what we have written.
 
-The agent accepts `proxy_protocol`, `bps` and `limit_proportion`, but does not report them. The code calls
-these options *untold*, and fills them in from what was last written. If that is not known either, the service
+The agent accepts `proxy_protocol`, `bps` and `limit_proportion`, but does not report them. They are
+filled in from what was last written. If that is not known either, the service
 is read with the PROXY protocol `UNKNOWN`. It then differs from every desired service, and so is written once.
 """
 
@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.dpvs_client import AgentClient
-from keepalive_py.dataplane.dpvs_record import Untold
+from keepalive_py.dataplane.dpvs_record import UnreportedOptions
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.errors import KernelError, WireError
 from keepalive_py.kernel.codecs.ipvs import Foreign
@@ -42,23 +42,24 @@ class DpvsTable:
         self._client = client
         self.entries: Table = {}  # the last reading, with the steps since
         self.written: dict[ServiceKey, Service] = {}  # the services as they were last sent
-        self.inherited: Untold = {}  # what an earlier process wrote, until a reading moves it into `written`
-        self.with_unnamed: set[ServiceKey] = set()  # those with IPv6 servers, which the agent cannot list
+        # What an earlier process wrote, until a reading moves it into `written`.
+        self.inherited: UnreportedOptions = {}
+        self.with_ipv6_servers: set[ServiceKey] = set()  # the agent cannot list such servers
         # The number of unreadable services that are not in `entries`.
-        self._never_seen = 0
+        self._unknown_unreadable = 0
 
     async def read(self) -> Table:
         """Read the table from the agent. Raises KernelError, WireError."""
         listed, unreadable = await self._list()
         table: Table = {}
         for key, (entry, item) in listed.items():
-            service = self._completed(entry.service, item)
-            table[key] = await self._with_local(replace(entry, service=service))
+            service = self._with_unreported_options(entry.service, item)
+            table[key] = await self._with_local_addresses(replace(entry, service=service))
         self._keep_unreadable(table, unreadable)
         self.entries = table
         self.inherited = {}
         self.written = {key: service for key, service in self.written.items() if key in table}
-        self.with_unnamed = {key for key, (_, item) in listed.items() if wire.has_unnamed_servers(item)}
+        self.with_ipv6_servers = {key for key, (_, item) in listed.items() if wire.has_unnamed_servers(item)}
         return dict(table)
 
     def _keep_unreadable(self, table: Table, unreadable: int) -> None:
@@ -69,9 +70,9 @@ class DpvsTable:
         are assumed to be unchanged. Otherwise all of them count as deleted, and the writer adds them again.
         """
         missing = [key for key in self.entries if key not in table]
-        kept = missing if len(missing) <= unreadable - self._never_seen else []
-        self._never_seen = unreadable - len(kept)
-        table.update((key, self.entries[key]) for key in kept)
+        assumed_unchanged = missing if len(missing) <= unreadable - self._unknown_unreadable else []
+        self._unknown_unreadable = unreadable - len(assumed_unchanged)
+        table.update((key, self.entries[key]) for key in assumed_unchanged)
 
     async def counters(self) -> dict[ServiceKey, ServiceCounters]:
         listed, _ = await self._list()
@@ -87,7 +88,7 @@ class DpvsTable:
             case DeleteService():
                 self.entries.pop(key, None)
                 self.written.pop(key, None)
-                self.with_unnamed.discard(key)
+                self.with_ipv6_servers.discard(key)
             case AddLocalAddress(_, address, interface) if entry:
                 local = (*entry.local_addresses, address)
                 interfaces = {**entry.interfaces, address: interface}
@@ -112,7 +113,7 @@ class DpvsTable:
                 unreadable += 1
         return listed, unreadable
 
-    def _completed(self, service: Service, item: Json) -> Service:
+    def _with_unreported_options(self, service: Service, item: Json) -> Service:
         """Return the service with the options that the agent does not tell, as they were written."""
         options = self.inherited.get(str(service.key)) if self.inherited else None
         if options:
@@ -120,21 +121,21 @@ class DpvsTable:
         written = self.written.get(service.key)
         if written is None:
             return replace(service, options=replace(service.options, proxy_protocol=UNKNOWN))
-        untold = {name: getattr(written.options, name) for name in wire.unreported_options(item)}
-        return replace(service, options=replace(service.options, **untold))
+        unreported = {name: getattr(written.options, name) for name in wire.unreported_options(item)}
+        return replace(service, options=replace(service.options, **unreported))
 
-    async def _with_local(self, entry: ServiceEntry) -> ServiceEntry:
+    async def _with_local_addresses(self, entry: ServiceEntry) -> ServiceEntry:
         """Return the entry with its local addresses, which take a request of their own."""
         key = entry.service.key
-        had_some = key in self.entries and bool(self.entries[key].local_addresses)
+        had_addresses = key in self.entries and bool(self.entries[key].local_addresses)
         methods = {server.forwarding for server in entry.destinations.values()}
-        if methods and Forwarding.FNAT not in methods and not had_some:
+        if methods and Forwarding.FNAT not in methods and not had_addresses:
             return entry
         path = f"{wire.SERVICES}/{wire.name_of(key)}/laddr"
         document = await self._client.get(path)
         # The agent answers 404 both if there are no local addresses and if DPVS did not answer. The service
         # had addresses before, so ask again before believing that they are gone.
-        if document is None and had_some:
+        if document is None and had_addresses:
             document = await self._client.get(path)
             if document is None and await self._client.is_dead():
                 raise KernelError(f"read {path} of DPVS", errno.EIO, "is DPVS running?")

@@ -18,11 +18,11 @@ from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.wire.dpvs import UNTOLD
 
-__all__ = ["SavedOptions", "Untold", "recorded_agent"]
+__all__ = ["SavedOptions", "UnreportedOptions", "recorded_agent"]
 
 FILE: Final = Format("dpvs_services.json", 1)
 
-Untold = dict[str, dict[str, Any]]  # the options, by the text of their service's key
+UnreportedOptions = dict[str, dict[str, Any]]  # the options, by the text of their service's key
 
 
 class SavedOptions:
@@ -39,9 +39,9 @@ class SavedOptions:
         self._state = state
         self._origin = [boot_id(), agent.agent, agent.device, agent.vip_device, agent.manual_vips]
         self._origin += map(str, (*agent.addresses, *agent.routes))
-        self._saved: Untold | None = {}  # None: the file has another origin
+        self._saved: UnreportedOptions | None = {}  # None: the file has another origin
 
-    async def load(self) -> Untold:
+    async def load(self) -> UnreportedOptions:
         record = await asyncio.to_thread(self._state.load, FILE, _parse)
         if record:
             origin, services = record
@@ -57,11 +57,11 @@ class SavedOptions:
 
     async def save(self, services: Iterable[Service]) -> None:
         """Replace the entries with these services, as they were last written."""
-        untold = _untold(services)
-        if untold == self._saved or self._state.read_only:
+        unreported = _untold(services)
+        if unreported == self._saved or self._state.read_only:
             return
-        if await asyncio.to_thread(self._state.save, FILE, {"origin": self._origin, "services": untold}):
-            self._saved = untold
+        if await asyncio.to_thread(self._state.save, FILE, {"origin": self._origin, "services": unreported}):
+            self._saved = unreported
 
 
 def recorded_agent(state: StateDirectory) -> DpvsAgent | None:
@@ -73,14 +73,14 @@ def recorded_agent(state: StateDirectory) -> DpvsAgent | None:
     return None
 
 
-def _untold(services: Iterable[Service]) -> Untold:
-    untold = {}
+def _untold(services: Iterable[Service]) -> UnreportedOptions:
+    unreported = {}
     for service in services:
-        untold[str(service.key)] = {name: getattr(service.options, name) for name in UNTOLD}
-    return untold
+        unreported[str(service.key)] = {name: getattr(service.options, name) for name in UNTOLD}
+    return unreported
 
 
-def _parse(saved: Json) -> tuple[object, Untold]:
+def _parse(saved: Json) -> tuple[object, UnreportedOptions]:
     kinds = {name: type(getattr(ServiceOptions(), name)) for name in UNTOLD}
     origin = saved["origin"]
     services = {}

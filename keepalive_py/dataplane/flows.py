@@ -32,7 +32,7 @@ SAMPLE_SHARE: Final = 0.01  # like SCAN_SHARE, for a sample
 Attempt = tuple[bytes, int, bytes, int]  # a client's address and port, and those to which it connects
 
 
-def _has(table: Table, member: Member) -> bool:
+def _is_in_table(table: Table, member: Member) -> bool:
     key, server = member
     return key in table and server in table[key].destinations
 
@@ -78,7 +78,7 @@ class ConnectionCounts:
     def __init__(self, *, is_exact: bool = True) -> None:
         self._sample_size = 0 if is_exact else SAMPLE_SIZE
         self._counts = Counter[tuple[Member, bool]]()
-        self._quick = QUICK_SCAN if is_exact else QUICK_SAMPLE
+        self._negligible_cost = QUICK_SCAN if is_exact else QUICK_SAMPLE
         self._pace = Pace(FOLLOW_UP, share=SCAN_SHARE if is_exact else SAMPLE_SHARE, interval=0)
         self._table: Table = {}
 
@@ -91,7 +91,7 @@ class ConnectionCounts:
         self._counts = count(table, self._sample_size)
         self._table = table
         cost = time.thread_time() - began
-        self._pace.after(cost if cost > self._quick else 0.0)
+        self._pace.after(cost if cost > self._negligible_cost else 0.0)
 
     def of(self, member: Member) -> tuple[int, int]:
         """Return the active and the inactive connections."""
@@ -118,7 +118,7 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
         if not is_translated(path):
             return any(key in added for key in owners.by_address(path))
         members = owners.members(path)
-        return bool(members) and not any(_has(table, member) for member in members)
+        return bool(members) and not any(_is_in_table(table, member) for member in members)
 
     is_stale_by_path: dict[Path, bool] = {}
     stale: list[conntrack.Flow] = []
@@ -172,9 +172,9 @@ def _look_up(attempts: Iterable[Attempt]) -> Iterator[memoryview]:
         size = len(attempt[0])
         by_size[size].append(conntrack_changes.FIVE_TUPLES[size].pack(Protocol.TCP, *attempt))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
-        for size, ends in by_size.items():
-            for start in range(0, len(ends), LOOKUPS_AT_ONCE):
-                part = ends[start : start + LOOKUPS_AT_ONCE]
+        for size, tuples in by_size.items():
+            for start in range(0, len(tuples), LOOKUPS_AT_ONCE):
+                part = tuples[start : start + LOOKUPS_AT_ONCE]
                 channel.send(conntrack_changes.find(b"".join(part), size, channel.reserve(len(part))))
                 for answer in channel.read_batch(2 * LOOKUPS_AT_ONCE):
                     if HEADER.unpack_from(answer)[1] != NLMSG_ERROR:
@@ -190,8 +190,8 @@ def delete(flows: Iterable[conntrack.Flow]) -> None:
         # direction.
         stale[size, flow.protocol].append(conntrack_changes.FIVE_TUPLES[size].pack(*flow[:5]))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
-        for (size, _), ends in stale.items():
-            for start in range(0, len(ends), MAX_REQUESTS):
-                part = ends[start : start + MAX_REQUESTS]
+        for (size, _), tuples in stale.items():
+            for start in range(0, len(tuples), MAX_REQUESTS):
+                part = tuples[start : start + MAX_REQUESTS]
                 channel.send(conntrack_changes.delete(b"".join(part), size, channel.reserve(len(part))))
                 channel.drain()  # the errors of connections that have ended meanwhile

@@ -159,9 +159,9 @@ class IpvsDataplane:
             self._run_or_raise("flush IPVS", Command.FLUSH)
 
     def _run_or_raise(self, action: str, command: Command, payload: bytes = b"") -> None:
-        number, text = self._socket.run(command, payload)
-        if number:
-            raise KernelError(action, number, COMMAND_HINTS.get((command, number), text))
+        error_number, text = self._socket.run(command, payload)
+        if error_number:
+            raise KernelError(action, error_number, COMMAND_HINTS.get((command, error_number), text))
 
     # ------------------------------------------------------------ reading
 
@@ -209,12 +209,12 @@ class IpvsDataplane:
             await self._stop_daemon(daemon, master)
 
     async def _stop_daemon(self, daemon: LvsSyncDaemon, master: bool) -> None:
-        number, text = self._socket.run(Command.DEL_DAEMON, wire.encode_daemon(daemon, master=master))
-        if number in (0, errno.ESRCH):
+        error_number, text = self._socket.run(Command.DEL_DAEMON, wire.encode_daemon(daemon, master=master))
+        if error_number in (0, errno.ESRCH):
             return
         # The kernel stops a daemon that has not begun to run, but sends no answer.
         if any(role is master for _, role in await self._running_daemons()):
-            raise KernelError(f"stop the {_role(master)} sync daemon", number, text)
+            raise KernelError(f"stop the {_role(master)} sync daemon", error_number, text)
 
     async def _running_daemons(self) -> list[tuple[LvsSyncDaemon, bool]]:
         return await self._socket.dump(Command.GET_DAEMON, b"", wire.decode_daemon, self._time_slice)
@@ -235,31 +235,31 @@ def _request(step: Step, flavour: Flavour) -> Request:
     return command, encode(step, flavour)
 
 
-def _service(step: AddService | EditService, flavour: Flavour) -> bytes:
+def _encode_service(step: AddService | EditService, flavour: Flavour) -> bytes:
     return wire.encode_service(step.service, flavour)
 
 
-def _destination(step: AddDestination | EditDestination, flavour: Flavour) -> bytes:
+def _encode_destination(step: AddDestination | EditDestination, flavour: Flavour) -> bytes:
     return wire.encode_key(step.key) + wire.encode_destination(step.destination, flavour)
 
 
-def _local_address(step: AddLocalAddress | DeleteLocalAddress, _: Flavour) -> bytes:
+def _encode_local_address(step: AddLocalAddress | DeleteLocalAddress, _: Flavour) -> bytes:
     return wire.encode_key(step.key) + wire.encode_local_address(step.address)
 
 
 _LOCAL_ADDRESS_COMMANDS = {Command.NEW_LOCAL, Command.DEL_LOCAL}
 _ENCODERS: Mapping[type, tuple[Command, Callable[[Any, Flavour], bytes]]] = {
-    AddService: (Command.NEW_SERVICE, _service),
-    EditService: (Command.SET_SERVICE, _service),
+    AddService: (Command.NEW_SERVICE, _encode_service),
+    EditService: (Command.SET_SERVICE, _encode_service),
     DeleteService: (Command.DEL_SERVICE, lambda step, _: wire.encode_key(step.key)),
-    AddDestination: (Command.NEW_DEST, _destination),
-    EditDestination: (Command.SET_DEST, _destination),
+    AddDestination: (Command.NEW_DEST, _encode_destination),
+    EditDestination: (Command.SET_DEST, _encode_destination),
     DeleteDestination: (
         Command.DEL_DEST,
         lambda step, _: wire.encode_key(step.key) + wire.encode_endpoint(step.endpoint),
     ),
-    AddLocalAddress: (Command.NEW_LOCAL, _local_address),
-    DeleteLocalAddress: (Command.DEL_LOCAL, _local_address),
+    AddLocalAddress: (Command.NEW_LOCAL, _encode_local_address),
+    DeleteLocalAddress: (Command.DEL_LOCAL, _encode_local_address),
 }
 
 
@@ -281,7 +281,7 @@ def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
     """
     start = 0
     changed: set[ServiceKey] = set()
-    latest = None  # the service of the previous step, which `changed` has already
+    previous_key = None  # the service of the previous step, which `changed` has already
     for index, step in enumerate(steps):
         kind = type(step)
         if index - start == CHUNK_SIZE or (
@@ -289,13 +289,13 @@ def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
         ):
             yield steps[start:index]
             start = index
-            latest = None
+            previous_key = None
             changed.clear()
         if kind not in _DELETE_STEPS:
             key = step_errors.service_of(step)
-            if key is not latest:
+            if key is not previous_key:
                 changed.add(key)
-                latest = key
+                previous_key = key
     if start < len(steps):
         yield steps[start:]
 
@@ -303,13 +303,15 @@ def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
 def _positions_to_repeat(steps: Sequence[Step], outcomes: Mapping[int, Outcome]) -> list[int]:
     """Return the positions of the steps that need their fallback, and of all later steps on their
     services."""
-    since: dict[ServiceKey, int] = {}
+    first_fallback: dict[ServiceKey, int] = {}
     for index in sorted(outcomes):
         if step_errors.fallback_step(steps[index], outcomes[index].errno) is not None:
-            since.setdefault(step_errors.service_of(steps[index]), index)
-    if not since:
+            first_fallback.setdefault(step_errors.service_of(steps[index]), index)
+    if not first_fallback:
         return []
     never = len(steps)
     return [
-        index for index, step in enumerate(steps) if index >= since.get(step_errors.service_of(step), never)
+        index
+        for index, step in enumerate(steps)
+        if index >= first_fallback.get(step_errors.service_of(step), never)
     ]

@@ -46,20 +46,20 @@ class TableReader:
         self._lock = lock
         self._time_slice = time_slice
         # The entry of each service from the last reading, with a hash of its destinations' settings.
-        self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}
+        self._last_entries: dict[ServiceKey, tuple[int, ServiceEntry]] = {}
         # The servers that were written since the last reading of each service. The kernel may have refused.
         self._written: dict[ServiceKey, dict[Endpoint, Destination]] = defaultdict(dict)
         # The `Struct` that extracts the settings from a destination's message, by the length of the message.
         self._layouts: dict[int, Struct] = {}
         # For each reading that is under way, the services that we have changed since it began.
-        self._changed: dict[object, set[ServiceKey]] = {}
+        self._changed_during_reading: dict[object, set[ServiceKey]] = {}
 
     def note_steps(self, steps: Sequence[Step]) -> None:
         """Record steps that are about to be sent.
 
         A reading that is under way reads the services of these steps again at its end.
         """
-        for changed in self._changed.values():
+        for changed in self._changed_during_reading.values():
             changed.update(map(service_of, steps))
         for step in steps:
             if isinstance(step, AddDestination | EditDestination):
@@ -72,7 +72,7 @@ class TableReader:
     async def read_table(self, flavour: Flavour, let_pass: LetPass) -> Table:
         """Return the table with all changes that this process has made until the return."""
         reading = object()
-        changed = self._changed[reading] = set()
+        changed = self._changed_during_reading[reading] = set()
         decoder = DestinationDecoder(flavour)
         try:
             services = await self._read_services(partial(_decode_service, flavour=flavour), let_pass)
@@ -88,9 +88,9 @@ class TableReader:
                     else:
                         table.pop(key, None)
         finally:
-            del self._changed[reading]
-        for key in self._known.keys() - table.keys():
-            del self._known[key]
+            del self._changed_during_reading[reading]
+        for key in self._last_entries.keys() - table.keys():
+            del self._last_entries[key]
         return table
 
     def _find_service(self, key: ServiceKey, flavour: Flavour) -> Service | None:
@@ -111,7 +111,7 @@ class TableReader:
         latest_first = await self._dump(Command.GET_DEST, wire.encode_key(service.key), bytes)
         settings = tuple(map(self._strip_counters, latest_first))
         digest = hash(settings)
-        known_digest, known = self._known.get(service.key, (None, None))
+        known_digest, known = self._last_entries.get(service.key, (None, None))
         written = self._written.pop(service.key, {})
         if known is not None and known_digest == digest and known.service == service:
             return known
@@ -130,7 +130,7 @@ class TableReader:
             destinations[server.endpoint] = server
             await self._time_slice.after_small_step()
         entry = ServiceEntry(service, destinations)
-        self._known[service.key] = digest, entry
+        self._last_entries[service.key] = digest, entry
         return entry
 
     def _strip_counters(self, message: bytes) -> tuple[bytes, ...]:

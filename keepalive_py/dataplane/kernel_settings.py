@@ -71,8 +71,8 @@ class KernelSettings(Component):
         self._has_inherited_daemon = False
         self._is_master: dict[str, bool] = {}  # by VRRP instance
         self._sysctls = sysctls.SysctlManager(save=self._save)
-        self._timeouts = Condition()
-        self._syncing = Condition()
+        self._timeouts_condition = Condition()
+        self._sync_condition = Condition()
 
     async def configure(self, config: Config) -> None:
         self._load()
@@ -84,14 +84,14 @@ class KernelSettings(Component):
         # The timeouts of the nftables dataplane are sysctls, which the host may reset. So check them
         # regularly.
         every = sysctls.CHECK_INTERVAL if timeouts and self.dataplane.name == NFTABLES else None
-        await self._timeouts.keep(partial(self._set_timeouts, timeouts), NO_TIMEOUTS, every=every)
+        await self._timeouts_condition.keep(partial(self._set_timeouts, timeouts), NO_TIMEOUTS, every=every)
         failure = dataclasses.replace(NO_SYNC, where=daemon.interface if daemon else "")
-        await self._syncing.keep(partial(self._set_sync_daemon, daemon), failure)
+        await self._sync_condition.keep(partial(self._set_sync_daemon, daemon), failure)
 
     async def close(self, *, keep_table: bool) -> None:
         """Restore the timeouts and stop the sync daemons, unless the table stays."""
-        await self._timeouts.end()
-        await self._syncing.end()
+        await self._timeouts_condition.end()
+        await self._sync_condition.end()
         if not keep_table:
             with log_refusals():
                 await self._set_timeouts(None)
@@ -152,7 +152,7 @@ class KernelSettings(Component):
         """Send connections to the other node while the instance is master, and receive them otherwise."""
         self._is_master[instance] = is_master
         if self.sync_daemon is not None and self.sync_daemon.instance == instance:
-            self._syncing.wake()
+            self._sync_condition.wake()
 
     async def _set_sync_daemon(self, daemon: LvsSyncDaemon | None) -> None:
         """Start, replace or stop the sync daemons."""

@@ -63,8 +63,8 @@ def _unneeded(config: Config, *, in_ipvs: bool) -> set[str]:
         **dict.fromkeys((Use.FULLNAT, Use.GROUPS, Use.VRRP, Use.DOCTOR, Use.CONNECTION_LOG), True),
     }
     # The flush guard of 0.3.0 has no owner, and outlives its daemon.
-    of_earlier_releases = {FLUSH_GUARD.removesuffix(PRIVATE), FORMER_PORTS_TABLE}
-    return of_earlier_releases | {name for name, use in TABLES.items() if not needs[use]}
+    legacy_tables = {FLUSH_GUARD.removesuffix(PRIVATE), FORMER_PORTS_TABLE}
+    return legacy_tables | {name for name, use in TABLES.items() if not needs[use]}
 
 
 class Leftovers(Component):
@@ -139,10 +139,10 @@ class Leftovers(Component):
             writer.mark_all_dirty()
             await writer.wait_synced()
         async with writer.paused():
-            ruled = writer.dataplane.services_in_rules() if isinstance(writer.dataplane, Layer) else ()
-            gone = set(ruled).difference(writer.mirror.entries, writer.mirror.owned)
-            if gone:  # they have rules, but are neither in the table nor configured
-                await writer.dataplane.apply([DeleteService(key) for key in gone])
+            with_rules = writer.dataplane.services_in_rules() if isinstance(writer.dataplane, Layer) else ()
+            orphans = set(with_rules).difference(writer.mirror.entries, writer.mirror.owned)
+            if orphans:  # they have rules, but are neither in the table nor configured
+                await writer.dataplane.apply([DeleteService(key) for key in orphans])
 
     async def _may_belong_to_other_daemon(self) -> bool:
         """Return whether the tables may be those of another daemon in this network namespace.
@@ -166,8 +166,8 @@ class Leftovers(Component):
         # chains of all the host's tables, so it is done only in a forced search.
         if self._generation == NO_GENERATION:
             in_use = settings.nftables_ipvs if self._writer.dataplane.supports_fwmarks else None
-            of_groups = nft_inventory.signed(GROUPS_CHAINS, namespace)
-            tables += (table for table in of_groups if table.name != in_use)
+            group_tables = nft_inventory.signed(GROUPS_CHAINS, namespace)
+            tables += (table for table in group_tables if table.name != in_use)
         return tables
 
     def _is_in_use(self, table: OwnTable) -> bool:

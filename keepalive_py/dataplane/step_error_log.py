@@ -128,8 +128,8 @@ class StepErrorLog:
 
         Refused services are preferred, because they are the cause of their real servers' refusals.
         """
-        new = [entry for entry in self.logged if entry not in known]
-        new.sort(key=lambda entry: (not isinstance(entry.step, AddService | EditService), str(entry.step)))
+        new = [key for key in self.logged if key not in known]
+        new.sort(key=lambda key: (not isinstance(key.step, AddService | EditService), str(key.step)))
         if not new:
             return ""
         step, number = new[0]
@@ -146,19 +146,19 @@ class StepErrorLog:
         refusals would otherwise be logged again each time.
         """
         self.logged = {
-            entry: refusal
-            for entry, refusal in self.logged.items()
-            if entry in self._refused_in_pass or isinstance(refusal.step, DeleteService)
+            key: refusal
+            for key, refusal in self.logged.items()
+            if key in self._refused_in_pass or isinstance(refusal.step, DeleteService)
         }
 
     def report(self, steps: Sequence[Step], refusals: Sequence[StepError]) -> None:
         """Log the new refusals of a batch."""
         refused = {RefusalKey(refusal.step, refusal.errno): refusal for refusal in refusals}
         self._refused_in_pass |= refused.keys()
-        new = [refusal for entry, refusal in refused.items() if entry not in self.logged]
+        new = [refusal for key, refusal in refused.items() if key not in self.logged]
         if self.logged:
             tried = set(steps)
-            self.logged = {entry: known for entry, known in self.logged.items() if entry.step not in tried}
+            self.logged = {key: known for key, known in self.logged.items() if key.step not in tried}
         self.logged |= refused
         for refusal in new[:MAX_LOGGED]:
             line = step_error_line(refusal)

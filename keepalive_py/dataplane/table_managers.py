@@ -151,7 +151,7 @@ def find_conflicts(
     def find() -> dict[Manager, str]:
         conflicts = {}
         marks = _find_managers()
-        claims = {manager: _ask(mark) for manager, mark in marks.items() if mark}
+        claims = {manager: _read_claim(mark) for manager, mark in marks.items() if mark}
         known = [published.services for published in (own or Claim(), *claims.values())]
         for manager, mark in marks.items():
             if only not in ("", manager.name):
@@ -200,7 +200,7 @@ def _find_other_programs() -> dict[Manager, str]:
     return managers
 
 
-def _ask(mark: str) -> Claim:
+def _read_claim(mark: str) -> Claim:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.settimeout(ANSWER_TIMEOUT)
         try:

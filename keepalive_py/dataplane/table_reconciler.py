@@ -27,7 +27,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 T = TypeVar("T")
 Repair = Callable[[], Awaitable[None]]
 
-INTERVAL: Final = 0.5  # s between two looks
+INTERVAL: Final = 0.5  # s between two rounds of the loop
 # After another program's change, these tables are repaired only once the services are back. They take long to
 # write on a large node, and clients are served without them.
 AFTER_SERVICES: Final = (LIMITS_TABLE, CLIENTS_TABLE)
@@ -94,15 +94,15 @@ class TableReconciler:
         if self._loop is not None and self._wait_written is not None and self._restoring is None:
             self._restoring = asyncio.ensure_future(self._wait_written())
             self._restoring.add_done_callback(self._on_restored)
-        self._look_now()
+        self._repair_now()
         for wake in self.on_foreign_change:
             wake()
 
     def _on_restored(self, _: object) -> None:
         self._restoring = None
-        self._look_now()
+        self._repair_now()
 
-    def _look_now(self) -> None:
+    def _repair_now(self) -> None:
         self._due.clear()
         if self._loop is not None:
             self._loop.wake()

@@ -13,10 +13,9 @@ The table is read again after a refusal and at an interval. Unless the block `re
 If the policy is not to repair, the mirror keeps our services as we wrote them. A change of health then still
 causes only its own step, and does not undo the other program's changes.
 
-Changes of health do not wait for a long reading or comparison: they are written between two services. The
-code calls this *letting them pass*.
+Changes of health do not wait for a long reading or comparison: they are written between two services.
 
-A *pass* is also one round of the writer's task. A *routine* pass is one that expects to find nothing to
+A *pass* is one round of the writer's task. A *routine* pass is one that expects to find nothing to
 repair. During the process's `busy_period`, routine work is postponed in favour of work that clients wait for.
 """
 
@@ -346,7 +345,7 @@ class TableWriter:
                 batch = {}
             await time_slice.checkpoint()
             if is_routine or (is_reload and not batch):
-                refused += await self._let_changes_pass()
+                refused += await self._write_health_changes()
         refused += await self.mirror.sync(batch)
         if not self.all_dirty:  # otherwise the configuration changed meanwhile, and all of it is repeated
             refused += await self.mirror.remove([key for key in self.mirror.owned if key not in keys])
@@ -359,7 +358,7 @@ class TableWriter:
         else:
             self.read_timer.on_success()
 
-    async def _let_changes_pass(self) -> int:
+    async def _write_health_changes(self) -> int:
         """Write the changes of health that have come during a pass, and return the refused steps."""
         if self.read_requested or self.all_dirty:
             return 0
@@ -371,7 +370,7 @@ class TableWriter:
     async def _read(self) -> Table:
         """Read the table, and write the changes of health that come meanwhile."""
 
-        async def let_pass() -> None:
+        async def between_services() -> None:
             if self.error or not (self.dirty or self._wake.is_set()):
                 return
             # Write the changes without ending a pass. That would release the callers of `wait_written` before
@@ -379,9 +378,9 @@ class TableWriter:
             if self.read_requested or self.all_dirty:
                 await self._sync_dirty()
             else:
-                await self._let_changes_pass()
+                await self._write_health_changes()
 
-        return await read_in_slices(self.dataplane, let_pass)
+        return await read_in_slices(self.dataplane, between_services)
 
     async def _read_for_reload(self) -> Table:
         """Like `_read`, but do not write the services that are dirty already.

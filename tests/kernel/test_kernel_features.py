@@ -77,7 +77,7 @@ def test_each_declared_feature_has_a_case():
     head = POOLS + "dpvs {\n}\n"
     configs = [loaded(head + blocks + service(4, 80, line)).config for *_, line, blocks in FEATURES.values()]
     assert [
-        each.name for each in capabilities.FEATURES if not any(list(each.places(c)) for c in configs)
+        each.name for each in capabilities.FEATURES if not any(list(each.locations(c)) for c in configs)
     ] == []
 
 

@@ -6,7 +6,7 @@ A service with a list is called *guarded*. If its list cannot be installed, the 
 `prepare` writes the lists before the services of a new configuration exist, and `configure` writes them again
 once the old services are gone. A guarded service that is no longer configured, but still in the kernel, is
 *lingering*: its rules deny every client. Between reloads the `TableReconciler` repairs the tables, and
-`_check` retries failed writes and decides whether the rules must still look up every packet.
+`_maintain` retries failed writes and decides whether the rules must still look up every packet.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 T = TypeVar("T")
 
-CHECK_INTERVAL: Final = 0.5  # s between two looks for connections of denied clients
+CHECK_INTERVAL: Final = 0.5  # s between two searches for connections of denied clients
 SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"  # with it, any segment opens a connection in IPVS
 UNKNOWN: Final = Problem(
     "access_list_unprotected", "the state of the access lists is unknown", remedy="see the log"
@@ -56,11 +56,11 @@ class AccessLists(Component):
 
     `marks` returns the firewall marks of groups.
 
-    | state | the guarded services | the next `_check` |
+    | state | the guarded services | the next `_maintain` |
     |---|---|---|
-    | the lists are written | are served | calls `_review` |
-    | `_has_failed` | are still served | calls `_write` |
-    | `_error` is set | are withheld | calls `_write`, after a growing pause |
+    | the lists are written | are served | calls `_update_lookup_mode` |
+    | `_repair_failed` | are still served | calls `_rebuild_lists` |
+    | `_error` is set | are withheld | calls `_rebuild_lists`, after a growing pause |
     """
 
     name = "access lists"
@@ -84,17 +84,17 @@ class AccessLists(Component):
         self._lists = Objects()
         # The search for open connections of denied clients. While one may exist, the rules look up every
         # packet, and not only those that can open a connection.
-        self._denied: DeniedConnections | None = None
-        self._every_packet = True
+        self._denied_connections: DeniedConnections | None = None
+        self._checks_every_packet = True
         self._ipvs_timeout: int | None = None
         self._tables: AccessTables | None = None
         # A thread keeps running when its caller is cancelled, so the next call has to wait for it.
         self._lock = threading.Lock()
         self._condition = Condition()
-        self._pause = 0.0  # of the back-off while the kernel refuses the lists
+        self._retry_pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
-        self._has_failed = False
+        self._repair_failed = False
         self._error = ""  # why no list is in force
         # The virtual servers whose lists are not in force, each with its configuration.
         self._unserved: list[tuple[Config, VirtualServer]] = []
@@ -111,30 +111,30 @@ class AccessLists(Component):
         """
         await self._pause_checks()
         self._policies = await asyncio.to_thread(Policies, config)
-        await self._update(self._write, is_changing=True)
+        await self._update(self._rebuild_lists, is_reloading=True)
 
     async def configure(self, config: Config) -> None:
         await self._pause_checks()
-        await self._update(self._write)
+        await self._update(self._rebuild_lists)
         self._condition.set(self._find_problems())
         if (self._policies.guarded or self._lingering) and self._is_possible:
-            await self._condition.keep(self._check, UNKNOWN, every=self._next_check, waits=False)
-            self._reconciler.add(ACCESS_TABLE, self._keep_tables)
+            await self._condition.keep(self._maintain, UNKNOWN, every=self._next_check, waits=False)
+            self._reconciler.add(ACCESS_TABLE, self._repair_or_wake)
 
     async def _pause_checks(self) -> None:
         self._reconciler.drop(ACCESS_TABLE)
         await self._condition.pause()
 
-    async def _keep_tables(self) -> None:
+    async def _repair_or_wake(self) -> None:
         """Repair the tables; the reconciler calls this.
 
-        After a failure, wake `_check`, which writes the lists again or withholds their services.
+        After a failure, wake `_maintain`, which writes the lists again or withholds their services.
         """
         try:
-            if not self._error and not self._has_failed:
+            if not self._error and not self._repair_failed:
                 await self._in_thread(self._repair_tables)
         except Exception:
-            self._has_failed = True
+            self._repair_failed = True
             self._condition.wake()
 
     async def close(self, *, keep_table: bool) -> None:
@@ -172,7 +172,7 @@ class AccessLists(Component):
         return {slot.service.key for config, vs in self._unserved for slot in slots(vs, config, marks)}
 
     @property
-    def _lack(self) -> str:
+    def _why_impossible(self) -> str:
         """Why this host cannot have access lists, or "".
 
         The forwarder is asked separately, because its answer is valid even if `Capabilities` has not yet seen
@@ -182,7 +182,7 @@ class AccessLists(Component):
 
     @property
     def _is_possible(self) -> bool:
-        return self._dataplane in ACCESS_LISTS.needs and not self._lack
+        return self._dataplane in ACCESS_LISTS.needs and not self._why_impossible
 
     @property
     def _namespace(self) -> str | None:
@@ -191,7 +191,7 @@ class AccessLists(Component):
     def _existing(self, keys: set[ServiceKey]) -> set[ServiceKey]:
         return existing(keys, self._writer.mirror.present, self._namespace)
 
-    def _leaving(self) -> set[ServiceKey]:
+    def _unconfigured_guarded(self) -> set[ServiceKey]:
         """Return the services that have a list in the kernel, but are no longer configured."""
         return (guarded_services(self._namespace) | self._lingering).difference(self._configured)
 
@@ -219,49 +219,50 @@ class AccessLists(Component):
             return await asyncio.to_thread(locked)
 
     def _next_check(self) -> float:
-        self._pause = next_pause(self._pause) if self._error else 0.0
-        return self._pause or CHECK_INTERVAL
+        self._retry_pause = next_pause(self._retry_pause) if self._error else 0.0
+        return self._retry_pause or CHECK_INTERVAL
 
-    async def _check(self) -> Iterator[Problem]:
-        if self._error or self._has_failed or self._tables is None:
-            self._has_failed = False
-            await self._update(self._write)
+    async def _maintain(self) -> Iterator[Problem]:
+        if self._error or self._repair_failed or self._tables is None:
+            self._repair_failed = False
+            await self._update(self._rebuild_lists)
         else:
-            if self._dataplane == IPVS and self._every_packet:
+            if self._dataplane == IPVS and self._checks_every_packet:
                 self._ipvs_timeout = (await self._writer.dataplane.timeouts()).tcp
-            await self._update(self._review)
+            await self._update(self._update_lookup_mode)
         return self._find_problems()
 
-    async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
-        """Run `_write` or `_review` in a thread, and withhold the services whose lists are not in force."""
-        error = self._lack
+    async def _update(self, work: Callable[[bool], None], *, is_reloading: bool = False) -> None:
+        """Run `_rebuild_lists` or `_update_lookup_mode` in a thread, and withhold the services whose lists
+        are not in force."""
+        error = self._why_impossible
         if self._is_possible and (self._tables or self._policies.config.virtual_servers):
             try:
-                await self._in_thread(lambda: work(is_changing))
+                await self._in_thread(lambda: work(is_reloading))
             except Exception as cause:  # whatever it is, the services must not be served without their lists
                 error = str(cause) or repr(cause)
-        if work == self._review and error == self._error:
+        if work == self._update_lookup_mode and error == self._error:
             return
         self._error = error
         config = self._policies.config
         before = self._unserved
         unserved = [(config, vs) for vs, policy in self._policies.guarded if error or policy.fault]
         # During a reload the table still has the former configuration's services, so those stay withheld too.
-        self._unserved = [*before, *unserved] if is_changing else unserved
+        self._unserved = [*before, *unserved] if is_reloading else unserved
         if before or unserved:
             self._writer.mark_all_dirty()
 
     def _repair_tables(self) -> None:
         if self._tables is not None and (self._lingering or self._tables.may_differ()):
-            if self._existing(self._leaving()) != self._lingering:
-                self._write(is_changing=False)
+            if self._existing(self._unconfigured_guarded()) != self._lingering:
+                self._rebuild_lists(is_reloading=False)
             self._tables.repair()
 
-    def _review(self, is_changing: bool) -> None:
+    def _update_lookup_mode(self, is_reloading: bool) -> None:
         """Switch the rules between looking up every packet, and only those that can open a connection."""
         every_packet = self._needs_every_packet()
-        if every_packet != self._every_packet:
-            self._every_packet = every_packet
+        if every_packet != self._checks_every_packet:
+            self._checks_every_packet = every_packet
             self._write_lists()
 
     def _needs_every_packet(self) -> bool:
@@ -270,25 +271,25 @@ class AccessLists(Component):
         That is always assumed if the lists have no owned copy, because a flush of the ruleset can then let
         such clients in at any time.
         """
-        denied = self._denied
+        denied = self._denied_connections
         if denied is None or self._tables is None or not self._tables.is_owned:
             return True
 
-        def look() -> bool:
+        def search() -> bool:
             if self._dataplane == IPVS and read_sysctl(SLOPPY_TCP) not in ("0", ""):
                 return True
             denied.search(self._ipvs_timeout)
             return denied.may_exist
 
         try:
-            return run_in(self._namespace, look)
+            return run_in(self._namespace, search)
         except (KeepaliveError, OSError):
             return True
 
-    def _write(self, is_changing: bool) -> None:
+    def _rebuild_lists(self, is_reloading: bool) -> None:
         """Build the lists for the current policies, and write them.
 
-        `is_changing` is true during a reload, before the table of services has been updated.
+        `is_reloading` is true during a reload, before the table of services has been updated.
         """
         # Read the attribute once, because a reload may replace it while this thread works.
         source = self._policies
@@ -298,25 +299,27 @@ class AccessLists(Component):
             self._tables = AccessTables(self._namespace, self._reconciler.watch)
         policies = source.by_service(in_ipvs=self._dataplane == IPVS)
         self._configured = policies
-        self._lingering = self._leaving() if is_changing else self._existing(self._leaving())
+        self._lingering = (
+            self._unconfigured_guarded() if is_reloading else self._existing(self._unconfigured_guarded())
+        )
         policies = policies | dict.fromkeys(self._lingering, rules.CLOSED)
         self._clients = rules.ClientSets(source.config, self._clients)
         lists = rules.table(policies, self._clients)
         if lists != self._lists or self._error:
             self._lists = lists
-            self._every_packet = True
-            self._denied = DeniedConnections(policies, self._clients)
+            self._checks_every_packet = True
+            self._denied_connections = DeniedConnections(policies, self._clients)
         self._write_lists()
 
     def _write_lists(self) -> None:
         assert self._tables is not None
-        entrances = rules.entrances(
+        base_chains = rules.base_chains(
             in_ipvs=self._dataplane == IPVS,
             has_syn_proxy=any(vs.syn_proxy for vs, _ in self._policies.guarded),
-            every_packet=self._every_packet,
+            every_packet=self._checks_every_packet,
         )
         may_own = not self._policies.config.global_defs.nftables_unowned
-        self._tables.write(rules.hooked(self._lists, entrances), may_own=may_own)
+        self._tables.write(rules.with_base_chains(self._lists, base_chains), may_own=may_own)
 
     def _find_problems(self) -> Iterator[Problem]:
         what = "the service is not served, because its access list cannot be installed"

@@ -81,7 +81,7 @@ class DeniedConnections:
         for key, policy in self._policies.items():
             if key.endpoint is None and policy != OPEN:
                 by_mark[key.family].add(policy)
-        test_of: Callable[[Policy, Family], Callable[[bytes], bool]] = cache(self._clients.barring)
+        test_of: Callable[[Policy, Family], Callable[[bytes], bool]] = cache(self._clients.denial_test)
         for connection in connections:
             client = connection.client
             family = Family.INET if len(client) == LENGTH[Family.INET] else Family.INET6

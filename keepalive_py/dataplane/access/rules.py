@@ -51,8 +51,8 @@ PASS_TRACKED: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.A
 PASS_UNPROXIED: Final = rule.has_number(rule.CONNECTION_MARK, PROXIED, equal=False) + rule.ACCEPT
 
 
-def entrances(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict[str, Chain]:
-    """Return the base chains, each with its hook and its first rules. `hooked` adds the lookups.
+def base_chains(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict[str, Chain]:
+    """Return the base chains, each with its hook and its first rules. `with_base_chains` adds the lookups.
 
     Without `every_packet`, the first rules accept the packets that cannot open a connection, which saves
     their lookup. The SYN proxy answers a client before either dataplane is reached, so it needs a chain at an
@@ -102,7 +102,7 @@ class ClientSets:
             self._cache[key] = _EncodedList(access_list, _client_sets(access_list, family))
         return self._cache[key].sets
 
-    def barring(self, policy: Policy, family: Family) -> Callable[[bytes], bool]:
+    def denial_test(self, policy: Policy, family: Family) -> Callable[[bytes], bool]:
         """Return a function that tells whether the policy's rules deny a packed address."""
         if policy.fault:
             return lambda client: True
@@ -128,18 +128,18 @@ def _client_sets(access_list: AccessList, family: Family) -> Objects:
     """Return the sets of one list: one for its single addresses, and one for its intervals."""
     size = LENGTH[family]
     version = int(DIGIT[family])
-    lines = sorted(spans(access_list, family))
-    single: Elements = {first.to_bytes(size): MEMBER for first, end in lines if end - first == 1}
+    ranges = sorted(spans(access_list, family))
+    single: Elements = {first.to_bytes(size): MEMBER for first, end in ranges if end - first == 1}
     bounds: Elements = {}
     # The kernel refuses intervals that overlap.
-    for first, end in joined((first, end) for first, end in lines if end - first > 1):
+    for first, end in joined((first, end) for first, end in ranges if end - first > 1):
         bounds[first.to_bytes(size)] = MEMBER
         if end < 1 << (8 * size):  # an interval up to the last address has no end
             bounds[end.to_bytes(size)] = objects.INTERVAL_END
     built = Objects()
-    for word, elements, flags in zip(CLIENT_SETS, (single, bounds), (0, objects.SET_INTERVAL), strict=True):
+    for prefix, elements, flags in zip(CLIENT_SETS, (single, bounds), (0, objects.SET_INTERVAL), strict=True):
         if elements:
-            name = f"{word}{version}_{_digest(b''.join(elements))}"
+            name = f"{prefix}{version}_{_digest(b''.join(elements))}"
             # The kernel takes a faster table for a set whose size it knows.
             built.sets[name] = Set((rule.SOURCE[family],), flags=flags, capacity=0 if flags else len(single))
             built.elements[name] = elements
@@ -165,7 +165,7 @@ def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> Objects
         if policy != OPEN or (key.endpoint and has_port(key) and key.endpoint.address in guarded_addresses):
             kind = kind_of(key)
             if (kind, policy) not in chains:
-                rules = tuple(_checks(built, kind, policy, clients))
+                rules = tuple(_policy_rules(built, kind, policy, clients))
                 chains[kind, policy] = f"lists_{kind.name}_{_digest(b''.join(rules))}"
                 built.chains[chains[kind, policy]] = Chain(rules)
             built.elements.setdefault(GUARDED + kind.name, {})[kind.encode(key)] = (chains[kind, policy], "")
@@ -182,16 +182,16 @@ def _add_map_and_refusal(built: Objects, kind: Kind) -> None:
     built.chains[f"refuse_{kind.name}"] = Chain((count + rule.count_in(REFUSED + kind.name), rule.DROP))
 
 
-def hooked(lists: Objects, at: Mapping[str, Chain]) -> Objects:
-    """Return the result of `table` with the base chains `at`, which come from `entrances`."""
+def with_base_chains(lists: Objects, bases: Mapping[str, Chain]) -> Objects:
+    """Return the result of `table` with the base chains `bases`, which come from `base_chains`."""
     kinds = _kinds(lists)
     chains = dict(lists.chains)
     if kinds:
-        for name, (first_rules, hook) in at.items():
+        for name, (first_rules, hook) in bases.items():
             assert hook is not None
             rules = list(first_rules)
             for kind in kinds:
-                rules += _dispatch(kind, hook)
+                rules += _lookup_rules(kind, hook)
             chains[name] = Chain(tuple(rules), hook)
     return replace(lists, chains=chains)
 
@@ -210,7 +210,7 @@ def _kinds(lists: Objects) -> list[Kind]:
     return [kind for kind in KINDS.values() if GUARDED + kind.name in lists.elements]
 
 
-def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
+def _lookup_rules(kind: Kind, hook: Hook) -> Iterator[bytes]:
     condition = b""
     # A service by firewall mark. Answers can have the mark too, and must not be tested against the lists.
     if kind.protocol is None:
@@ -222,7 +222,7 @@ def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
         yield rule.only(kind.family, protocol) + condition + lookup
 
 
-def _checks(built: Objects, kind: Kind, policy: Policy, clients: ClientSets) -> Iterator[bytes]:
+def _policy_rules(built: Objects, kind: Kind, policy: Policy, clients: ClientSets) -> Iterator[bytes]:
     """Yield the rules for a policy, and add their sets."""
     refuse = rule.jump(f"refuse_{kind.name}")
     for names, verdict in ((policy.deny, refuse), (policy.allow, rule.ACCEPT)):

@@ -37,8 +37,10 @@ class AccessTables:
         self._copy = _Table(ACCESS_COPY, namespace)
         self._in_use: list[_Table] = []
         self._wanted = Objects()
-        self._written: tuple[Objects, bool] | None = None  # the arguments of the last `write`
-        self._compared: ChangeCount | None = None  # the foreign changes before the last comparison
+        self._last_write: tuple[Objects, bool] | None = None  # the arguments of the last `write`
+        self._changes_at_comparison: ChangeCount | None = (
+            None  # the foreign changes before the last comparison
+        )
         watch(self._main, namespace)
         watch(self._copy, namespace)
 
@@ -47,11 +49,11 @@ class AccessTables:
         self._copy.close()
 
     def write(self, wanted: Objects, *, may_own: bool = True) -> None:
-        if self._in_use and self._written == (wanted, may_own) and not self.may_differ():
+        if self._in_use and self._last_write == (wanted, may_own) and not self.may_differ():
             return
-        self._written = None
+        self._last_write = None
         self._wanted = wanted
-        self._compared = None
+        self._changes_at_comparison = None
         self.is_owned = bool(wanted.chains and may_own and (self._copy.owner_flags or self._copy.own()))
         if self.is_owned:
             self._in_use = [self._copy, self._main]
@@ -64,7 +66,7 @@ class AccessTables:
         for table in (self._main, self._copy):
             if table not in self._in_use:
                 table.remove()
-        self._written = (wanted, may_own)
+        self._last_write = (wanted, may_own)
 
     def is_replaced(self) -> bool:
         """Return whether the main table has been deleted or replaced since our last write.
@@ -72,22 +74,22 @@ class AccessTables:
         This opens its own socket, so any thread may call it.
         """
         with contextlib.closing(NamedTable(ACCESS_TABLE, self._namespace)) as table:
-            is_replaced = table.read_handle() != self._main.written
+            is_replaced = table.read_handle() != self._main.written_handle
         # The monitor's notification comes a moment later. Force the next `repair` to compare the table
         # anyway.
         if is_replaced:
-            self._compared = None
+            self._changes_at_comparison = None
         return is_replaced
 
     def may_differ(self) -> bool:
-        return bool(self._in_use) and self._main.foreign_changes() != self._compared
+        return bool(self._in_use) and self._main.foreign_changes() != self._changes_at_comparison
 
     def repair(self) -> None:
         """Write again what another program has changed."""
         if self.may_differ():
             changes = self._main.foreign_changes()
             self._main.write(self._wanted)
-            self._compared = changes
+            self._changes_at_comparison = changes
 
     def refused(self) -> Counter[ServiceKey]:
         """Return the packets that were dropped."""
@@ -133,7 +135,7 @@ class _Table(NamedTable):
 
     def __init__(self, name: str, namespace: str | None) -> None:
         super().__init__(name, namespace)
-        self.written: int | None = None  # the handle of the table at the end of the last `write`
+        self.written_handle: int | None = None  # the handle of the table at the end of the last `write`
         # The sets of clients that this process has filled completely. A set that is merely present is filled
         # again, because an earlier process may have ended halfway.
         self._filled: set[str] = set()
@@ -163,7 +165,7 @@ class _Table(NamedTable):
             in_kernel.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
         in_kernel.elements = listing.sets
         self.apply(in_kernel, last_transaction)
-        self.written = self._handle
+        self.written_handle = self._handle
 
     def _replace(self, wanted: Objects) -> None:
         """Replace the whole table.

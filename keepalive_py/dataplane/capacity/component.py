@@ -96,11 +96,11 @@ class Capacity(Component):
         self._scan: Scan | None = None
         # The ports from the last exact scan. They replace the estimates of samples until the next exact scan.
         self._counted_ports: dict[PortRange, Counts] | None = None
-        self._table = Shortage(CONNTRACK)
-        self._ports = Shortage(PORTS)
+        self._table_shortage = Shortage(CONNTRACK)
+        self._port_shortage = Shortage(PORTS)
         # The kernel's `insert_failed` events that are still *unexplained*. A lack of ports causes them, but
         # so do harmless races, and no scan has shown yet which it was.
-        self._failed_inserts = 0
+        self._unexplained_drops = 0
         self._table_remedy = ""
 
         self._shortenings: dict[Service, Shortening] = {}
@@ -111,16 +111,16 @@ class Capacity(Component):
         if change is not None:
             await self.follow_pools(change)
         else:
-            await self._begin(config)
+            await self._restart(config)
 
     async def follow_pools(self, change: PoolChange) -> None:
         self._config = change.config
         if change.alters(partial(marked_servers, marks=self._marks())):
             self._owners = None
         if change.alters(_local_addresses_of) and _local_addresses_of(change.config) != self._local_addresses:
-            await self._begin(change.config)
+            await self._restart(change.config)
 
-    async def _begin(self, config: Config) -> None:
+    async def _restart(self, config: Config) -> None:
         await self._condition.pause()
         self._config = config
         self._local_addresses = _local_addresses_of(config)
@@ -149,7 +149,7 @@ class Capacity(Component):
         resources = self._trend.latest.resources()
         if not resources:
             return {}
-        shortages = (self._table, self._ports)
+        shortages = (self._table_shortage, self._port_shortage)
         return {
             "resources": resources,
             "evicted_sessions": {shortage.resource: shortage.evicted for shortage in shortages},
@@ -191,8 +191,8 @@ class Capacity(Component):
             self._schedule.note_sample(time.monotonic(), cost, 0)
         now = time.monotonic()
         self._trend.add(now, Usage(addresses=addresses))
-        self._ports.update(now, self._trend, dropped=0)
-        return list(problems.port_problems(self._ports, now, self._trend, None))
+        self._port_shortage.update(now, self._trend, dropped=0)
+        return list(problems.port_problems(self._port_shortage, now, self._trend, None))
 
     async def _check(self) -> list[Problem]:
         scan = await self._observe()
@@ -201,8 +201,8 @@ class Capacity(Component):
             await self._evict(scan)
         now = time.monotonic()
         return [
-            *problems.table_problems(self._table, now, self._trend, self._scan, self._table_remedy),
-            *problems.port_problems(self._ports, now, self._trend, self._scan),
+            *problems.table_problems(self._table_shortage, now, self._trend, self._scan, self._table_remedy),
+            *problems.port_problems(self._port_shortage, now, self._trend, self._scan),
             *problems.shortening_problems(self._shortenings, self._table_remedy),
         ]
 
@@ -214,7 +214,7 @@ class Capacity(Component):
         (usage, self._table_remedy), _ = await self._in_thread(partial(kernel.read_and_grow, memory_percent))
         earlier_inserts = self._trend.latest.failures.get("insert_failed")
         if earlier_inserts is not None and self._local_addresses:
-            self._failed_inserts += max(0, usage.failures.get("insert_failed", 0) - earlier_inserts)
+            self._unexplained_drops += max(0, usage.failures.get("insert_failed", 0) - earlier_inserts)
 
         scan = await self._take_scan(usage)
         if scan is not None:
@@ -225,8 +225,8 @@ class Capacity(Component):
 
         now = time.monotonic()
         self._trend.add(now, replace(usage, addresses=addresses))
-        self._table.update(now, self._trend, problems.count_table_drops(self._trend))
-        self._ports.update(now, self._trend, self._take_port_drops(scan))
+        self._table_shortage.update(now, self._trend, problems.count_table_drops(self._trend))
+        self._port_shortage.update(now, self._trend, self._take_port_drops(scan))
         return scan
 
     async def _take_scan(self, usage: Usage) -> Scan | None:
@@ -271,7 +271,7 @@ class Capacity(Component):
         return has_crowded_ports(sample) or self._has_unexplained_drops() or is_shortened_for_ports
 
     def _has_unexplained_drops(self) -> bool:
-        return self._failed_inserts > 0
+        return self._unexplained_drops > 0
 
     async def _service_index(self, config: Config) -> Owners:
         owners = self._owners
@@ -281,8 +281,10 @@ class Capacity(Component):
             self._owners = owners if config is self._config else None
             if self._shortenings:  # a reload may have removed their services
                 known = set(owners.servers)
-                kept = {service: old for service, old in self._shortenings.items() if known >= set(service)}
-                self._set_shortenings(kept)
+                remaining = {
+                    service: old for service, old in self._shortenings.items() if known >= set(service)
+                }
+                self._set_shortenings(remaining)
         return owners
 
     async def _make_classifier(self) -> Classifier:
@@ -305,25 +307,25 @@ class Capacity(Component):
         """
         # The previous reading counts too, because an eviction may have freed ports since the drops happened.
         if max(self._trend.previous.ratio(PORTS), self._trend.latest.ratio(PORTS)) >= CROWDED_RATIO:
-            count = self._failed_inserts
+            count = self._unexplained_drops
         elif new_scan is not None and new_scan.is_exact:
             count = 0
         else:
             return 0  # the next exact scan will tell
-        self._failed_inserts = 0
+        self._unexplained_drops = 0
         return count
 
     def _publish_overload(self) -> None:
         """Tell the observer of clients where this node drops SYNs, so that no server is blamed for them."""
         now = time.monotonic()
         servers: frozenset[tuple[bytes, int]] = frozenset()
-        if self._scan is not None and self._ports.is_dropping(now):
+        if self._scan is not None and self._port_shortage.is_dropping(now):
             servers = frozenset(
                 (ports.server, ports.server_port)
                 for ports, counts in self._scan.ports.items()
                 if ports.protocol == Protocol.TCP and counts.ratio >= CROWDED_RATIO
             )
-        self._registry.overload = registry.Overload(self._table.is_dropping(now), servers)
+        self._registry.overload = registry.Overload(self._table_shortage.is_dropping(now), servers)
 
     # ------------------------------------------------------------ acting
 
@@ -331,8 +333,8 @@ class Capacity(Component):
         now = time.monotonic()
         evictions = eviction.choose_evictions(
             scan,
-            table_drops=self._table.is_still_dropping(now),
-            port_drops=self._ports.is_still_dropping(now),
+            table_drops=self._table_shortage.is_still_dropping(now),
+            port_drops=self._port_shortage.is_still_dropping(now),
             established_idle_time=self._established_idle_time(),
         )
         # Make the classifier before the timeouts are shortened. No entry has the new timeouts yet, and
@@ -352,7 +354,7 @@ class Capacity(Component):
                 self._report_deletion(applied, service, count)
 
     def _report_deletion(self, applied: Eviction, service: Service, count: int) -> None:
-        shortage = self._table if applied.ports is None else self._ports
+        shortage = self._table_shortage if applied.ports is None else self._port_shortage
         shortage.note_evicted(time.monotonic(), count)
         if applied.kind is Kind.ESTABLISHED:
             remedy = self._table_remedy if applied.ports is None else problems.MORE_ADDRESSES

@@ -36,7 +36,7 @@ PRESSURE_RATIO: Final = 0.9  # of the table; below it nothing is shortened or de
 PORTS_PRESSURE_RATIO: Final = 0.85
 EXHAUSTED_RATIO: Final = 0.95  # of a range of ports, from which the kernel often finds no free one
 RELAXED_RATIO: Final = 0.8  # timeouts get longer again if the use is expected to stay below this
-CURE_RATIO: Final = 0.1  # a remedy must free this share of the resource
+MIN_FREED_RATIO: Final = 0.1  # a remedy must free this share of the resource
 # With so many replaceable entries, the kernel finds one for 99 % of new connections.
 FLOOD_RATIO: Final = 0.25
 HEAVY_SHARE: Final = 0.5  # of the largest user's entries, from which a service is a heavy user
@@ -80,7 +80,7 @@ def choose_evictions(
 
     `table_drops` and `port_drops` tell whether the kernel drops new connections for lack of an entry or of a
     port. An established connection may end after `established_idle_time` seconds; None means never."""
-    evictions = [_choose(scan.table, None, table_drops, established_idle_time)]
+    evictions = [_choose_eviction(scan.table, None, table_drops, established_idle_time)]
     ranges = _reliable_ranges(scan)
     highest_ratio = max((counts.ratio for counts in ranges.values()), default=0.0)
     for ports, counts in ranges.items():
@@ -88,7 +88,7 @@ def choose_evictions(
         # are attributed to a range only if an exact count shows it as the fullest and nearly exhausted.
         # Shorter timeouts do not depend on drops, so an estimate is enough for them.
         is_fullest = scan.is_exact and counts.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
-        evictions.append(_choose(counts, ports, port_drops and is_fullest, established_idle_time))
+        evictions.append(_choose_eviction(counts, ports, port_drops and is_fullest, established_idle_time))
     chosen = [eviction for eviction in evictions if eviction is not None]
     return chosen + _evictions_in_advance(chosen, ranges)
 
@@ -101,22 +101,22 @@ def _evictions_in_advance(chosen: list[Eviction], ranges: Mapping[PortRange, Cou
     for_ports = [
         eviction for eviction in chosen if eviction.ports is not None and eviction.kind is Kind.TRANSIENT
     ]
-    relieved = {eviction.ports for eviction in chosen}
+    covered_ranges = {eviction.ports for eviction in chosen}
     further = []
     for ports, counts in ranges.items():
-        if ports in relieved or counts.ratio < PORTS_PRESSURE_RATIO - CURE_RATIO:
+        if ports in covered_ranges or counts.ratio < PORTS_PRESSURE_RATIO - MIN_FREED_RATIO:
             continue
-        payers = _heavy_users(counts, is_dropping=False)
-        fitting = [eviction for eviction in for_ports if payers and payers <= eviction.services]
+        heavy_users = _heavy_users(counts, is_dropping=False)
+        fitting = [eviction for eviction in for_ports if heavy_users and heavy_users <= eviction.services]
         if fitting:
-            further.append(fitting[0]._replace(services=payers, ports=ports))
+            further.append(fitting[0]._replace(services=heavy_users, ports=ports))
     return further
 
 
 def can_free_ports(sample: Scan) -> bool:
     """Return whether a sample shows a range of ports under pressure that shorter timeouts would free."""
     return any(
-        _choose(counts, ports, is_dropping=False, established_idle_time=None)
+        _choose_eviction(counts, ports, is_dropping=False, established_idle_time=None)
         for ports, counts in _reliable_ranges(sample).items()
     )
 
@@ -125,7 +125,7 @@ def _reliable_ranges(scan: Scan) -> Mapping[PortRange, Counts]:
     return scan.ports if scan.scale <= MAX_SCALE_FOR_PORTS else {}
 
 
-def _choose(
+def _choose_eviction(
     counts: Counts, ports: PortRange | None, is_dropping: bool, established_idle_time: int | None
 ) -> Eviction | None:
     is_table = ports is None
@@ -136,8 +136,8 @@ def _choose(
     if is_table and counts.foreign_replaceable >= FLOOD_RATIO * counts.limit:
         return None
     eviction = _shorten_timeouts(counts, is_dropping)
-    kernel_can_cure = is_table and counts.replaceable >= CURE_RATIO * counts.limit
-    if eviction is None and is_dropping and established_idle_time is not None and not kernel_can_cure:
+    kernel_can_make_room = is_table and counts.replaceable >= MIN_FREED_RATIO * counts.limit
+    if eviction is None and is_dropping and established_idle_time is not None and not kernel_can_make_room:
         eviction = _end_idle_connections(counts, established_idle_time)
     return None if eviction is None else eviction._replace(ports=ports)
 
@@ -147,7 +147,7 @@ def _shorten_timeouts(counts: Counts, is_dropping: bool) -> Eviction | None:
     heavy_users = _heavy_users(counts, is_dropping)
     for seconds in SHORT_TIMEOUTS:
         freed = sum(_count_idle(counts.by_service[service].transient, seconds) for service in heavy_users)
-        if freed >= CURE_RATIO * counts.limit:
+        if freed >= MIN_FREED_RATIO * counts.limit:
             return Eviction(heavy_users, Kind.TRANSIENT, seconds)
     return None
 
@@ -175,7 +175,7 @@ def _end_idle_connections(counts: Counts, idle_time: int) -> Eviction | None:
     by_idle_time = Counter[int]()
     for service in heavy_users:
         by_idle_time.update(counts.by_service[service].established)
-    needed = round(CURE_RATIO * counts.limit)
+    needed = round(MIN_FREED_RATIO * counts.limit)
     freed = 0
     for seconds, count in sorted(by_idle_time.items(), reverse=True):
         if seconds <= idle_time:
@@ -194,12 +194,12 @@ def _users_with_idle_connections(counts: Counts, idle_time: int) -> frozenset[Se
     If all such services together use less, the cause of the shortage is elsewhere, and the result is empty.
     """
     heavy_users = []
-    held = 0
+    total_entries = 0
     for service, service_usage in sorted(counts.by_service.items(), key=lambda item: -item[1].entries):
-        if _count_idle(service_usage.established, idle_time) >= CURE_RATIO * service_usage.entries:
+        if _count_idle(service_usage.established, idle_time) >= MIN_FREED_RATIO * service_usage.entries:
             heavy_users.append(service)
-            held += service_usage.entries
-            if held > counts.limit / 2:
+            total_entries += service_usage.entries
+            if total_entries > counts.limit / 2:
                 return frozenset(heavy_users)
     return frozenset()
 
@@ -248,13 +248,13 @@ def relax(
             # The number of transient entries grows in proportion to their timeout.
             growth = _added_entries(all_counts, service, seconds / shortening.seconds)
             has_room = all(
-                expected_use[number] + added <= RELAXED_RATIO * all_counts[number].limit
-                for number, added in growth.items()
+                expected_use[index] + added <= RELAXED_RATIO * all_counts[index].limit
+                for index, added in growth.items()
             )
             if not has_room:
                 continue
-            for number, added in growth.items():
-                expected_use[number] += added
+            for index, added in growth.items():
+                expected_use[index] += added
             if seconds == usual:
                 del result[service]
             else:
@@ -270,10 +270,10 @@ def _added_entries(all_counts: list[Counts], service: Service, factor: float) ->
     The keys are indexes into `all_counts`. A resource in which the gain is small is left out.
     """
     growth = {}
-    for number, counts in enumerate(all_counts):
+    for index, counts in enumerate(all_counts):
         if service in counts.by_service:
             added = counts.by_service[service].transient.total() * (factor - 1)
             # A small user must not stay shortened because others keep a resource full.
-            if added >= CURE_RATIO * counts.limit:
-                growth[number] = added
+            if added >= MIN_FREED_RATIO * counts.limit:
+                growth[index] = added
     return growth

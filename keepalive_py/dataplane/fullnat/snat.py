@@ -156,7 +156,7 @@ class SnatDataplane(Layer):
         # Opening our table starts the monitor. Do that first, so that it sees each change after this reading.
         if self.other_tables and not self.in_kernel:
             with contextlib.suppress(FeatureMissing, KernelError, OSError):
-                self._opened()
+                self._open_table()
         table = await read_in_slices(self.inner, let_pass)
         if self.in_kernel:
             return table
@@ -175,11 +175,11 @@ class SnatDataplane(Layer):
                 # Addresses are useless without the settings they need. They are returned as missing, so that
                 # they are added again, and the refusal names the setting.
                 addresses = () if key.family in lacking else self._contents.addresses(key)
-                known = self._combined.get(key)
-                if known is None or known.inner is not table[key] or known.addresses != addresses:
-                    known = Combined(table[key], addresses, _as_fullnat(table[key], addresses))
-                combined[key] = known
-                table[key] = known.entry
+                cached = self._combined.get(key)
+                if cached is None or cached.inner is not table[key] or cached.addresses != addresses:
+                    cached = Combined(table[key], addresses, _as_fullnat(table[key], addresses))
+                combined[key] = cached
+                table[key] = cached.entry
             await time_slice.checkpoint()
         self._combined = combined
 
@@ -189,11 +189,11 @@ class SnatDataplane(Layer):
     async def _read_contents(self) -> Contents:
         """Read our nf_tables table. Without nf_tables there are no FULLNAT services."""
         try:
-            return await self._opened().read()
+            return await self._open_table().read()
         except (FeatureMissing, KernelError, OSError):
             return Contents()
 
-    def _opened(self) -> SnatTable:
+    def _open_table(self) -> SnatTable:
         if self._table is None:
             self._table = SnatTable(self._namespace)
             self._start_monitor(self._table)
@@ -205,7 +205,7 @@ class SnatDataplane(Layer):
         refusals: list[StepError] = []
         async with self._lock:
             for batch in _batches(steps, self.batch_size):
-                with self._unwatched(self._size_of(batch)):
+                with self._monitor_paused_if_large(self._size_of(batch)):
                     refusals += await self._apply_batch(batch)
         return refusals
 
@@ -213,7 +213,7 @@ class SnatDataplane(Layer):
         """Return how many usual steps would cause as many notifications."""
         return len(steps)
 
-    def _unwatched(self, steps: int) -> contextlib.AbstractContextManager[None]:
+    def _monitor_paused_if_large(self, steps: int) -> contextlib.AbstractContextManager[None]:
         if steps < UNWATCHED_SIZE or self.monitor is None:
             return contextlib.nullcontext()
         return self.monitor.paused(self._watched)
@@ -227,7 +227,7 @@ class SnatDataplane(Layer):
             if isinstance(step, DeleteService) and step.key in self._contents.services
         }
         added = [step.service.key for step in steps if isinstance(step, AddService)]
-        refusals = await self._change_local(local, added)
+        refusals = await self._change_local_addresses(local, added)
         refusals += await self.inner.apply([step for step in steps if not isinstance(step, LocalStep)])
         await self._remove_pools(deleted)
         self._remember_fullnat(steps)
@@ -243,15 +243,17 @@ class SnatDataplane(Layer):
                 elif step.destination.forwarding is Forwarding.NAT:
                     self._fullnat_services.discard(step.key)
 
-    async def _change_local(self, steps: Sequence[LocalStep], added: Sequence[ServiceKey]) -> list[StepError]:
-        refusals = list(self._check(steps))
+    async def _change_local_addresses(
+        self, steps: Sequence[LocalStep], added: Sequence[ServiceKey]
+    ) -> list[StepError]:
+        refusals = list(self._refuse_unusable(steps))
         refused = {id(refusal.step) for refusal in refusals}
         accepted = [step for step in steps if id(step) not in refused]
         pools = self._contents.pools_after(accepted, added)
         if not pools:
             return refusals
         try:
-            await self._change(pools)
+            await self._write_pools(pools)
         except KernelError as error:
             refusals += [StepError(step, error.errno, error.hint) for step in accepted]
         except (FeatureMissing, OSError) as error:
@@ -259,7 +261,7 @@ class SnatDataplane(Layer):
             refusals += [StepError(step, number, str(error)) for step in accepted]
         return refusals
 
-    def _check(self, steps: Sequence[LocalStep]) -> Iterator[StepError]:
+    def _refuse_unusable(self, steps: Sequence[LocalStep]) -> Iterator[StepError]:
         """Refuse addresses of the other family, and families for which the kernel is not set up."""
         families = {step.key.family for step in steps if isinstance(step, AddLocalAddress)}
         lacking = self._sysctls.prepare(families)
@@ -269,8 +271,8 @@ class SnatDataplane(Layer):
             elif step.key.family in lacking and isinstance(step, AddLocalAddress):
                 yield StepError(step, *lacking[step.key.family])
 
-    async def _change(self, pools: Pools) -> None:
-        self._contents = await self._opened().change(self._contents, pools)
+    async def _write_pools(self, pools: Pools) -> None:
+        self._contents = await self._open_table().change(self._contents, pools)
         if not self._contents.services:
             self._sysctls.restore()
 
@@ -282,7 +284,7 @@ class SnatDataplane(Layer):
         if not deleted:
             return
         try:
-            await self._change(deleted)
+            await self._write_pools(deleted)
         except (KernelError, OSError):
             self._contents = await self._read_contents()
 
@@ -294,7 +296,7 @@ class SnatDataplane(Layer):
         lacking += self._sysctls.unmet_requirements(pools.keys())
         async with self._lock:
             try:
-                await self._opened().check(pools)
+                await self._open_table().check(pools)
             except (FeatureMissing, KernelError, OSError) as error:
                 lacking.append(f"FULLNAT: {error}")
         return lacking
@@ -304,7 +306,7 @@ class SnatDataplane(Layer):
             self._fullnat_services.clear()
             await self.inner.flush()
             if self._contents.kinds:
-                self._opened().remove()
+                self._open_table().remove()
                 self._contents = Contents()
             self._sysctls.restore()
 

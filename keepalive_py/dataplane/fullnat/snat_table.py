@@ -41,7 +41,7 @@ SOURCE: Final = "source"
 MAPS: Final = {kind.name: kind for kind in KINDS.values()}
 # The kinds whose maps the table always has. The map for services with port 0 is added only with the first
 # such service.
-USUAL: Final = frozenset(kind for kind in KINDS.values() if kind.with_port or kind.protocol is None)
+DEFAULT_KINDS: Final = frozenset(kind for kind in KINDS.values() if kind.with_port or kind.protocol is None)
 NUMBER: Final = struct.Struct("=I")
 
 
@@ -124,7 +124,7 @@ class SnatTable(NamedTable):
         time_slice = TimeSlice()
         maps = chains.pop(SOURCE, [])
         contents = Contents(frozenset(MAPS[name] for name in maps if name in MAPS))
-        if len(contents.kinds) != len(maps) or not contents.kinds >= USUAL:
+        if len(contents.kinds) != len(maps) or not contents.kinds >= DEFAULT_KINDS:
             return Contents()
         for kind in contents.kinds:
             for raw, (pool, _) in self.elements(kind.name).items():
@@ -167,10 +167,10 @@ class SnatTable(NamedTable):
 
 
 def changed(before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]) -> PlannedChange:
-    kinds = before.kinds.union(USUAL, (kind_of(key) for key in desired if desired[key]))
+    kinds = before.kinds.union(DEFAULT_KINDS, (kind_of(key) for key in desired if desired[key]))
     after = Contents(kinds, dict(before.services), dict(before.snat_pools))
-    old = _frame(before.kinds) if before.kinds else Objects()
-    new = _frame(kinds)
+    old = _base_objects(before.kinds) if before.kinds else Objects()
+    new = _base_objects(kinds)
     for key, addresses in desired.items():
         kind = kind_of(key)
         former_pool = after.services.pop(key, "")
@@ -192,12 +192,12 @@ def changed(before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]])
     return PlannedChange(after, old, new)
 
 
-def _frame(kinds: Collection[Kind]) -> Objects:
+def _base_objects(kinds: Collection[Kind]) -> Objects:
     """Return the base chain, and the empty maps of these kinds of service."""
     used = [kind for kind in KINDS.values() if kind in kinds]
     # Look up by address and port before the mark. So a connection that matches both a service by address and
     # a service by mark gets the pool of the former.
-    used.sort(key=lambda kind: (kind not in USUAL, not kind.with_port))
+    used.sort(key=lambda kind: (kind not in DEFAULT_KINDS, not kind.with_port))
     rules = (
         rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.dispatch(kind.name)
         for kind in used

@@ -1,7 +1,7 @@
 """`max_connections` and `max_connection_rate`: rules that drop the new connections beyond a service's limit.
 
 Each service with `max_connections` has an nf_tables set whose size is the limit. An element of that set is
-the *slot* of one connection. Names in the code call a slot a *place*, and a client without one *unplaced*.
+the *slot* of one connection. A client that was admitted without one is *unplaced*.
 
 Packets add, refresh and delete the elements, so the count goes on without the daemon. A set cannot be
 resized. So a new limit gets a new set, which the daemon fills from the kernel's connections before the rules

@@ -1,6 +1,6 @@
 """Corrects the sets that count connections for `max_connections`, by the kernel's table of connections.
 
-A *place* is a connection's slot in the set of its service. It is *stale* if the kernel no longer has that
+Each connection has a slot in the set of its service. The slot is *stale* if the kernel no longer has that
 connection. An *unplaced* client was admitted without a slot; `rules` says when.
 """
 
@@ -25,7 +25,7 @@ from keepalive_py.kernel_resources import LIMITS_TABLE
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
-MISLEADING_SHARE: Final = 0.1  # of `max_connections`; so many stale places make a calm service look crowded
+MISLEADING_SHARE: Final = 0.1  # of `max_connections`; so many stale slots make a calm service look crowded
 RESERVATION_LEASE: Final = 2  # s after which a reservation ends, if the daemon has not ended it
 
 
@@ -35,20 +35,20 @@ class Finding(NamedTuple):
     service: LimitedService
     open_set: str
     unplaced_set: str
-    stale_places: set[bytes]  # whose connections the kernel no longer has
+    stale_slots: set[bytes]  # whose connections the kernel no longer has
     stale_unplaced: set[bytes]
     unplaced: set[bytes]  # whose connections the kernel still has
     is_above_limit: bool
-    is_complete: bool  # otherwise not all connections were read, and no place counts as stale
+    is_complete: bool  # otherwise not all connections were read, and no slot counts as stale
 
 
 class Auditor:
-    """Audits the services in which a client has found no place.
+    """Audits the services in which a client has found no slot.
 
-    - It frees the places whose connections the kernel no longer has.
+    - It frees the slots whose connections the kernel no longer has.
     - If the kernel has more clients than the limit, it *reserves* the service: new clients are dropped until
-      the kernel's next garbage collection, and the unplaced clients get the places that have become free.
-      Otherwise new clients would take those places, and the service would stay above its limit for as long as
+      the kernel's next garbage collection, and the unplaced clients get the slots that have become free.
+      Otherwise new clients would take those slots, and the service would stay above its limit for as long as
       the unplaced connections last.
 
     Auditing only after a drop is enough for a client that repeats its SYN, which then gets in. A client that
@@ -59,33 +59,33 @@ class Auditor:
     def __init__(self, table: ManagedTable, crowding: Crowding) -> None:
         self._table = table
         self._crowding = crowding
-        self._suspects: set[int] = set()  # the numbers of the services in which a client found no place
+        self._full_services: set[int] = set()  # by number: those in which a client found no slot
         self._urgent_pace = Pace(FOLLOW_UP, share=0.1, interval=0)
         self._routine_pace = Pace(FOLLOW_UP, share=0.01, interval=1.0)
         self.is_incomplete = False  # the last audit could not read all connections
 
     def suspect(self, numbers: Iterable[int]) -> None:
-        self._suspects.update(numbers)
+        self._full_services.update(numbers)
 
     async def audit_if_due(self, connections: OpenConnections) -> None:
         """Raises KeepaliveError, OSError."""
-        suspects = set(self._suspects)
+        full_services = set(self._full_services)
         is_routine = self._routine_pace.is_due
         if not self._urgent_pace.is_due:
             return
-        if not suspects:
-            self.is_incomplete = False  # no client has missed a place during the pause
-        if not (suspects or is_routine):
+        if not full_services:
+            self.is_incomplete = False  # no client has missed a slot during the pause
+        if not (full_services or is_routine):
             return
         services = [
             service
             for service in connections.services
             if service.vs.max_connections
-            and (service.number in suspects or (is_routine and service.is_proxied))
+            and (service.number in full_services or (is_routine and service.is_proxied))
         ]
         cost = await self._audit(connections, services) if services else 0.0
-        self._suspects -= suspects
-        if suspects:
+        self._full_services -= full_services
+        if full_services:
             self._urgent_pace.after(cost)
         if is_routine:
             self._routine_pace.after(cost)
@@ -93,52 +93,54 @@ class Auditor:
     async def _audit(self, connections: OpenConnections, services: Sequence[LimitedService]) -> float:
         """Return the processor time that it took."""
         with short_switch_interval():
-            findings, cost = await asyncio.to_thread(_examine, connections, services)
+            findings, cost = await asyncio.to_thread(_compare_with_kernel, connections, services)
         self.is_incomplete = not all(finding.is_complete for finding in findings)
         for number in await self._table.use(partial(_free_stale, findings)):
             self._crowding.forget(number)
         above = [finding for finding in findings if finding.is_above_limit]
         if above:
-            # New clients are dropped until the next sweep, so that the unplaced ones get the free places.
+            # New clients are dropped until the next sweep, so that the unplaced ones get the free slots.
             await self._table.use(partial(_reserve, above))
             largest = max(finding.service.vs.max_connections for finding in above)
             await asyncio.sleep(rules.unswept_time(largest))
-            await self._table.use(partial(_give_places, above, connections.idle))
+            await self._table.use(partial(_give_slots, above, connections.idle))
         return cost
 
 
-def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -> tuple[list[Finding], float]:
+def _compare_with_kernel(
+    connections: OpenConnections, services: Sequence[LimitedService]
+) -> tuple[list[Finding], float]:
     """Compare the sets with the kernel's connections. Return the findings and the processor time.
 
-    The places are read before the connections. In the other order, a connection that begins in between would
-    have a place but seem not to exist, and would lose the place. This opens its own socket, so that a repair
+    The slots are read before the connections. In the other order, a connection that begins in between would
+    have a slot but seem not to exist, and would lose the slot. This opens its own socket, so that a repair
     of the table need not wait for the audit.
     """
     began = time.thread_time()
-    owners = {}
+    service_by_set = {}
     unplaced_sets = {}
     for service in services:
         for family in service.families:
             name = rules.open_set(service, family, connections.idle)
-            owners[name] = service
+            service_by_set[name] = service
             unplaced_sets[name] = rules.unplaced_set(family)
     with contextlib.closing(NamedTable(LIMITS_TABLE, connections.namespace)) as table:
-        places = {name: table.keys(name) for name in owners}
+        slots = {name: table.keys(name) for name in service_by_set}
         all_unplaced = Unplaced(table)
     findings = []
-    reading = connections.unfinished(owners)
+    reading = connections.unfinished(service_by_set)
     for name, in_kernel in reading.sets.items():
-        is_complete = owners[name].number not in reading.incomplete
-        unplaced = all_unplaced.beside(places[name])
-        clients = (places[name] | unplaced) & in_kernel
+        is_complete = service_by_set[name].number not in reading.incomplete
+        unplaced = all_unplaced.of_same_service(slots[name])
+        clients = (slots[name] | unplaced) & in_kernel
         finding = Finding(
-            service=owners[name],
+            service=service_by_set[name],
             open_set=name,
             unplaced_set=unplaced_sets[name],
-            stale_places=places[name] - in_kernel if is_complete else set(),
+            stale_slots=slots[name] - in_kernel if is_complete else set(),
             stale_unplaced=unplaced - in_kernel if is_complete else set(),
             unplaced=unplaced & in_kernel,
-            is_above_limit=len(clients) > owners[name].vs.max_connections,
+            is_above_limit=len(clients) > service_by_set[name].vs.max_connections,
             is_complete=is_complete,
         )
         findings.append(finding)
@@ -146,12 +148,12 @@ def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -
 
 
 def _free_stale(findings: Sequence[Finding], table: NamedTable) -> list[int]:
-    """Free the stale places. Return the services that had so many that their count was misleading."""
+    """Free the stale slots. Return the services that had so many that their count was misleading."""
     assert isinstance(table, LimitTable)
     table.repair()
     numbers = []
     for finding in findings:
-        freed = table.free(finding.open_set, finding.stale_places)
+        freed = table.free(finding.open_set, finding.stale_slots)
         freed += table.free(finding.unplaced_set, finding.stale_unplaced)
         if freed >= MISLEADING_SHARE * finding.service.vs.max_connections:
             numbers.append(finding.service.number)
@@ -163,9 +165,9 @@ def _reserve(findings: Sequence[Finding], table: NamedTable) -> None:
     table.lease(rules.RESERVED, [finding.service.number for finding in findings], RESERVATION_LEASE)
 
 
-def _give_places(findings: Sequence[Finding], idle: rules.IdleTimes, table: NamedTable) -> None:
+def _give_slots(findings: Sequence[Finding], idle: rules.IdleTimes, table: NamedTable) -> None:
     assert isinstance(table, LimitTable)
     for finding in findings:
         size = finding.service.vs.max_connections
-        table.give_places(finding.open_set, finding.unplaced_set, finding.unplaced, size=size, idle=idle.tcp)
+        table.give_slots(finding.open_set, finding.unplaced_set, finding.unplaced, size=size, idle=idle.tcp)
     _reserve([], table)  # ends the reservation

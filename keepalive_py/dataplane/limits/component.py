@@ -1,6 +1,6 @@
 """Keeps the limits in the kernel, as a part of the daemon, and reports what they drop.
 
-A *place* is a connection's slot in the set of its service; the package's docstring explains the method.
+Each connection takes a slot in the set of its service; the package's docstring explains the method.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.interruption import Interruption
 
 READ_INTERVAL: Final = 0.25  # s between two readings of the counters; a client repeats its SYN after 1 s
-AUDIT_INTERVAL: Final = 0.5  # s between two looks whether a routine audit is due
+AUDIT_INTERVAL: Final = 0.5  # s between two checks whether a routine audit is due
 WARNING_TIME: Final = 60.0  # s after the last drop
 RELOAD_PATIENCE: Final = 3.0  # s that a reload waits for the limits; a large table of conntrack takes longer
 TCP_IDLE_TIME: Final = 900  # s, the default of IPVS
@@ -60,7 +60,7 @@ LEARNING: Final = Problem(
     remedy="wait for the UDP time of `lvs_timeouts`, by default 5 minutes",
 )
 INSTALLING: Final = Problem(LIMITS.kind, "the limits are still being installed", remedy="wait a few seconds")
-KEPT_PLACES: Final = Problem(
+SLOTS_NOT_FREED: Final = Problem(
     LIMITS.kind,
     "`max_connections` is not in force",
     evidence="this kernel does not free the slot of a closed connection",
@@ -94,8 +94,8 @@ class ServiceLimits(Component):
     three safeguards:
 
     - A packet of an open connection is never dropped.
-    - Each place expires.
-    - When a client finds no place, an audit corrects the count from the kernel's table of connections.
+    - Each slot expires.
+    - When a client finds no slot, an audit corrects the count from the kernel's table of connections.
 
     If the rules cannot be written, the service runs without them, and the status shows a problem.
     """
@@ -113,16 +113,16 @@ class ServiceLimits(Component):
         self._auditor = Auditor(self._table, crowding)
         # Audits have a loop of their own. One can take seconds, and must not delay the counting in `_update`.
         self._audits = Condition()
-        self._frees_places: bool | None = None  # whether the kernel frees deleted elements; None: not tested
+        self._kernel_frees_slots: bool | None = None  # None: not tested yet
         self._config = Config()
         self._services: list[LimitedService] = []  # whose limits are possible
         self._numbers: dict[ServiceKey, int] = {}  # by the first key of each
-        self._impossible: list[Problem] = []  # about the limits that cannot be enforced
+        self._unenforceable: list[Problem] = []  # about the limits that cannot be enforced
         self._wanted = Objects()
-        self._wanted_for: _TableInputs | None = None
-        self._attempted = asyncio.Event()  # set once writing the table has succeeded or failed
+        self._built_from: _TableInputs | None = None
+        self._write_attempted = asyncio.Event()  # set once writing the table has succeeded or failed
         self._interruption = Interruption()
-        self._in_kernel: dict[LimitKey, int] = {}  # at the last reading
+        self._kernel_drop_counts: dict[LimitKey, int] = {}  # at the last reading
         self._dropped = Counter[LimitKey]()  # since the start
         self._dropped_at: dict[LimitKey, float] = {}
 
@@ -144,18 +144,18 @@ class ServiceLimits(Component):
         self._config = config
         await self._choose_services()
         if not self._services and self._table.kernel is None:
-            self._condition.set(self._impossible)
+            self._condition.set(self._unenforceable)
             return
         is_first = not self._wanted.chains
-        self._attempted.clear()
+        self._write_attempted.clear()
         every = READ_INTERVAL if self._services else None
         await self._condition.keep(self._update, NOT_IN_FORCE, every=every, waits=False)
         if self._services:
             await self._audits.keep(self._audit, NOT_AUDITED, every=AUDIT_INTERVAL, waits=False)
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._attempted.wait(), RELOAD_PATIENCE)
-        if is_first and not self._attempted.is_set():
-            self._condition.set([*self._impossible, INSTALLING])
+            await asyncio.wait_for(self._write_attempted.wait(), RELOAD_PATIENCE)
+        if is_first and not self._write_attempted.is_set():
+            self._condition.set([*self._unenforceable, INSTALLING])
 
     async def follow_pools(self, change: PoolChange) -> None:
         """Rebuild the rules if the change affects them.
@@ -175,7 +175,7 @@ class ServiceLimits(Component):
         if self._capabilities.lack(LIMITS):  # the capabilities report it
             services = []
         refused = self._with_unseen_copies(self._config)
-        self._impossible = [
+        self._unenforceable = [
             Problem(NOT_IN_FORCE.kind, UNSEEN_COPIES, str(service.keys[0]), remedy="remove the limit")
             for service in refused
         ]
@@ -185,9 +185,9 @@ class ServiceLimits(Component):
         # This excludes the dataplane `memory`, which carries no traffic and needs no rules.
         if self._capabilities.forwarder in LIMITS.needs:
             possible = [service for service in services if service.number not in refused_numbers]
-        if self._frees_places is None and any(map(_deletes_places, possible)):
-            self._frees_places = await asyncio.to_thread(frees_deleted_elements)
-        if self._frees_places is False:
+        if self._kernel_frees_slots is None and any(map(_has_tcp_slots, possible)):
+            self._kernel_frees_slots = await asyncio.to_thread(frees_deleted_elements)
+        if self._kernel_frees_slots is False:
             possible = self._disable_tcp_max_connections(possible)
         self._services = possible
         self._numbers = {service.keys[0]: service.number for service in self._services}
@@ -198,12 +198,12 @@ class ServiceLimits(Component):
     def _disable_tcp_max_connections(self, services: list[LimitedService]) -> list[LimitedService]:
         """Keep only the rate limits of TCP services, and report that.
 
-        This is for a kernel that does not free the place of a closed connection, where the count would be far
+        This is for a kernel that does not free the slot of a closed connection, where the count would be far
         too high.
         """
-        for service in filter(_deletes_places, services):
-            self._impossible.append(replace(KEPT_PLACES, where=str(service.keys[0])))
-        return [service for service in map(_without_places, services) if service.vs.has_limits]
+        for service in filter(_has_tcp_slots, services):
+            self._unenforceable.append(replace(SLOTS_NOT_FREED, where=str(service.keys[0])))
+        return [service for service in map(_without_tcp_slots, services) if service.vs.has_limits]
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
@@ -241,18 +241,18 @@ class ServiceLimits(Component):
         try:
             await self._write()
         finally:
-            self._attempted.set()
+            self._write_attempted.set()
         learning: set[int] = set()
         if isinstance(self._wanted, LimitObjects) and self._wanted.connections is not None:
-            dropped, lately_full, learning = await self._table.use(_read_drops)
-            self._count(dropped)
+            dropped, lately_full, learning = await self._table.use(_read_state)
+            self._count_drops(dropped)
             if lately_full:
                 self._auditor.suspect(lately_full)
                 self._audits.wake()
             await self._counter.count_if_due(self._wanted.connections, lately_full)
-        return [*self._impossible, *self._not_in_force(learning), *self._warnings()]
+        return [*self._unenforceable, *self._learning_problems(learning), *self._drop_warnings()]
 
-    def _not_in_force(self, learning: Collection[int]) -> list[Problem]:
+    def _learning_problems(self, learning: Collection[int]) -> list[Problem]:
         """Return the problems of the services whose datagrams all pass, because their flows are unknown."""
         services = [service for service in self._services if service.number in learning] if learning else []
         keys = [service.keys[0] for service in services if service.has_flow_sets]
@@ -260,7 +260,11 @@ class ServiceLimits(Component):
 
     async def _audit(self) -> list[Problem]:
         wanted = self._wanted
-        if self._attempted.is_set() and isinstance(wanted, LimitObjects) and wanted.connections is not None:
+        if (
+            self._write_attempted.is_set()
+            and isinstance(wanted, LimitObjects)
+            and wanted.connections is not None
+        ):
             await self._auditor.audit_if_due(wanted.connections)
         return [PARTLY_AUDITED] if self._auditor.is_incomplete else []
 
@@ -270,24 +274,24 @@ class ServiceLimits(Component):
         ipvs = await self._dataplane.timeouts() if self._in_ipvs else None
         timeouts = ipvs or config.global_defs.lvs_timeouts
         idle = rules.IdleTimes((timeouts and timeouts.tcp) or TCP_IDLE_TIME, udp_timeout(config, ipvs))
-        built_from = self._wanted_for
+        built_from = self._built_from
         if built_from is None or built_from.services is not services or built_from.idle != idle:
             self._wanted = await asyncio.to_thread(
                 _build, config, services, idle, self._wanted, self._interruption, in_ipvs=self._in_ipvs
             )
-            self._wanted_for = _TableInputs(services, idle)
+            self._built_from = _TableInputs(services, idle)
         await self._table.write(self._wanted, config.global_defs.net_namespace_ipvs)
 
-    def _count(self, in_kernel: dict[LimitKey, int]) -> None:
+    def _count_drops(self, in_kernel: dict[LimitKey, int]) -> None:
         for counter, packets in in_kernel.items():
-            before = self._in_kernel.get(counter, 0)
+            before = self._kernel_drop_counts.get(counter, 0)
             if packets != before:
                 # A counter starts again when another program has removed the table.
                 self._dropped[counter] += packets - before if packets > before else packets
                 self._dropped_at[counter] = time.monotonic()
-        self._in_kernel = in_kernel
+        self._kernel_drop_counts = in_kernel
 
-    def _warnings(self) -> Iterator[Problem]:
+    def _drop_warnings(self) -> Iterator[Problem]:
         if not self._dropped_at:
             return
         for service in self._services:
@@ -304,18 +308,18 @@ class ServiceLimits(Component):
                     )
 
 
-def _deletes_places(service: LimitedService) -> bool:
+def _has_tcp_slots(service: LimitedService) -> bool:
     return bool(service.vs.max_connections) and service.has(Protocol.TCP)
 
 
-def _without_places(service: LimitedService) -> LimitedService:
-    if not _deletes_places(service):
+def _without_tcp_slots(service: LimitedService) -> LimitedService:
+    if not _has_tcp_slots(service):
         return service
     return service._replace(vs=replace(service.vs, max_connections=0))
 
 
 def _has_sync_daemon(config: Config) -> bool:
-    return any(True for _ in SYNC_DAEMON.places(config))
+    return any(True for _ in SYNC_DAEMON.locations(config))
 
 
 def _limits_of(services: list[LimitedService]) -> dict[LimitKey, int]:
@@ -355,6 +359,6 @@ def _build(
     return wanted
 
 
-def _read_drops(table: NamedTable) -> _TableState:
+def _read_state(table: NamedTable) -> _TableState:
     assert isinstance(table, LimitTable)
     return _TableState(table.dropped(), table.lately_full(), table.learning())

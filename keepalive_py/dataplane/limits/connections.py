@@ -1,6 +1,6 @@
 """Reads the open connections of the limited services from IPVS or conntrack. The calls block.
 
-`table` fills new sets with them, and `audit` compares the sets with them. A *place* is a connection's slot in
+`table` fills new sets with them, and `audit` compares the sets with them. Each connection takes a slot in
 the set of its service.
 """
 
@@ -30,7 +30,7 @@ MAX_FILLING_TIME: Final = 1.0
 MAX_AUDIT_TIME: Final = 10.0
 
 # The elements of a set, by key. Each has its timeout and its remaining time, in seconds.
-Members = dict[bytes, tuple[int, int]]
+TimedElements = dict[bytes, tuple[int, int]]
 
 T = TypeVar("T")
 
@@ -49,7 +49,7 @@ class OpenConnections:
     """Reads the connections that belong into the sets.
 
     The kernel also has connections whose end this node will not see: those of clients that vanished days ago,
-    and copies from other nodes. They are left out, because their places could fill the limit of a service
+    and copies from other nodes. They are left out, because their slots could fill the limit of a service
     that is nearly idle.
 
     `is_replicated` is true with `session_replication`, and `is_synced` with `lvs_sync_daemon`.
@@ -63,33 +63,33 @@ class OpenConnections:
     is_synced: bool = False
     interruption: Interruption = field(default_factory=Interruption)
 
-    def read(self, names: Collection[str]) -> Reading[Members]:
+    def read(self, names: Collection[str]) -> Reading[TimedElements]:
         """Return the elements with which each of these sets is to be filled."""
-        return run_in(self.namespace, lambda: self._sort(names))
+        return run_in(self.namespace, lambda: self._read_elements(names))
 
     def unfinished(self, sets: Mapping[str, LimitedService]) -> Reading[set[bytes]]:
-        """Return the keys of all connections that may keep a place in each set."""
-        return run_in(self.namespace, lambda: self._keys(sets))
+        """Return the keys of all connections that may keep a slot in each set."""
+        return run_in(self.namespace, lambda: self._read_keys(sets))
 
-    def _sort(self, names: Collection[str]) -> Reading[Members]:
-        reading = Reading[Members]({name: {} for name in names})
-        sessions = self._unfinished(self.services, MAX_FILLING_TIME, reading.incomplete)
-        for service, session, left, is_certain in sessions:
+    def _read_elements(self, names: Collection[str]) -> Reading[TimedElements]:
+        reading = Reading[TimedElements]({name: {} for name in names})
+        sessions = self._open_sessions(self.services, MAX_FILLING_TIME, reading.incomplete)
+        for service, session, seconds_left, is_certain in sessions:
             if session.state not in HALF_OPEN:
-                for name in self._sets(service, session, is_certain=is_certain):
+                for name in self._set_names_for(service, session, is_certain=is_certain):
                     if name in reading.sets:
-                        reading.sets[name][_encode(session)] = (self.idle.of(session.protocol), left)
+                        reading.sets[name][_encode(session)] = (self.idle.of(session.protocol), seconds_left)
         return reading
 
-    def _keys(self, sets: Mapping[str, LimitedService]) -> Reading[set[bytes]]:
+    def _read_keys(self, sets: Mapping[str, LimitedService]) -> Reading[set[bytes]]:
         reading = Reading[set[bytes]]({name: set() for name in sets})
-        for service, session, _, _ in self._unfinished(sets.values(), MAX_AUDIT_TIME, reading.incomplete):
+        for service, session, _, _ in self._open_sessions(sets.values(), MAX_AUDIT_TIME, reading.incomplete):
             name = rules.open_set(service, _family(session), self.idle)
             if name in reading.sets:
                 reading.sets[name].add(_encode(session))
         return reading
 
-    def _unfinished(
+    def _open_sessions(
         self, services: Collection[LimitedService], seconds: float, incomplete: set[int]
     ) -> Iterator[tuple[LimitedService, Session, int, bool]]:
         """Yield each open or half-open session of these services.
@@ -112,13 +112,13 @@ class OpenConnections:
                 self.interruption.check()
                 if session.protocol != Protocol.UDP and session.state not in UNFINISHED:
                     continue
-                left = self._time_left(session, established_time)
-                if left <= 0 or (copies and _encode(session) in copies):
+                seconds_left = self._time_left(session, established_time)
+                if seconds_left <= 0 or (copies and _encode(session) in copies):
                     continue
                 keys = self.owners.find(session)
                 for key in by_key.keys() & keys:
                     is_certain = len(keys) == 1 and not copies_limit.is_exceeded
-                    yield by_key[key], session, left, is_certain
+                    yield by_key[key], session, seconds_left, is_certain
 
     def _time_left(self, session: Session, established_time: int) -> int:
         """Return the seconds for which the session still counts against the limit.
@@ -133,15 +133,15 @@ class OpenConnections:
         silence = max(0, established_time - session.timeout)
         return self.idle.tcp - silence
 
-    def _sets(self, service: LimitedService, session: Session, *, is_certain: bool) -> Iterator[str]:
+    def _set_names_for(self, service: LimitedService, session: Session, *, is_certain: bool) -> Iterator[str]:
         """Yield the names of the sets that get this session.
 
-        The set of places counts against the limit, and the set of flows only lets datagrams pass. Two kinds
-        of session get no place:
+        The set of slots counts against the limit, and the set of flows only lets datagrams pass. Two kinds
+        of session get no slot:
 
         - A session that may belong to another service or node.
         - A UDP flow under session replication, because a copy from another node looks like any other flow. If
-          the flow is this node's, it takes its place with its next datagram.
+          the flow is this node's, it takes its slot with its next datagram.
         """
         family = _family(session)
         may_be_copy = self.is_replicated and service.is_tracked and session.protocol == Protocol.UDP

@@ -1,13 +1,13 @@
 """Tells the rules which services are near their `max_connections` (*crowded*).
 
-A *place* is a connection's slot in the set of its service. The kernel frees a place only in its garbage
+Each connection takes a slot in the set of its service. The kernel frees a slot only in its garbage
 collection (a *sweep*): 0.1 s after the close, and up to 1 s after it with a limit above 10,000. To make up
-for that, the rules admit some clients without a place while many connections close. They stop doing so for a
+for that, the rules admit some clients without a slot while many connections close. They stop doing so for a
 crowded service.
 
 So a burst can exceed the limit until the daemon counts the clients, which it does four times a second. The
 excess then shrinks as connections end. In return, during an overload and for about a second after it, closed
-connections count against the limit until their places are free.
+connections count against the limit until their slots are free.
 """
 
 from __future__ import annotations
@@ -99,8 +99,8 @@ def _read_shares(
     unplaced = Unplaced(table)
 
     def count_clients(set_name: str) -> int:
-        places = table.keys(set_name)
-        return len(places | unplaced.beside(places))
+        slots = table.keys(set_name)
+        return len(slots | unplaced.of_same_service(slots))
 
     shares = {}
     for service in connections.services:

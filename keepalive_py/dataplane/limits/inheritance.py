@@ -4,8 +4,6 @@ A start replaces that table. The new *flow sets* must have every open UDP flow, 
 dropped as new ones. They are filled from IPVS's list of connections, which may be too long to read in full. A
 service would then have to *learn* its flows, with its limit out of force for minutes. But the old rules have
 kept recording each flow, so the old sets can supply the missing flows.
-
-A *place* is a connection's slot in the set that counts against the limit.
 """
 
 from __future__ import annotations
@@ -15,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 
 from keepalive_py.dataplane.limits import rules
-from keepalive_py.dataplane.limits.connections import Members, OpenConnections
+from keepalive_py.dataplane.limits.connections import OpenConnections, TimedElements
 from keepalive_py.dataplane.limits.services import LimitedService
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.nft_table import Listing, NamedTable
@@ -53,11 +51,11 @@ def with_noted_flows(
 
 def read_flows(
     table: NamedTable, services: Iterable[LimitedService], idle: rules.IdleTimes
-) -> dict[str, Members]:
-    """Return the flows of these services and their places, by the name of the set.
+) -> dict[str, TimedElements]:
+    """Return the flows of these services and their slots, by the name of the set.
 
-    Places of TCP connections are left out. If such a connection ended while the table is replaced, no rule
-    would see that, and its place would stay taken.
+    Slots of TCP connections are left out. If such a connection ended while the table is replaced, no rule
+    would see that, and its slot would stay taken.
     """
     sets = {}
     for service in services:
@@ -70,6 +68,6 @@ def read_flows(
     return sets
 
 
-def read_members(table: NamedTable, name: str, seconds: int) -> Members:
+def read_members(table: NamedTable, name: str, seconds: int) -> TimedElements:
     """Return the elements of a set whose timeout is so many `seconds`. A missing set has none."""
     return {key: (seconds, math.ceil(left / 1000)) for key, left in table.expirations(name) if left}

@@ -1,21 +1,21 @@
 """The table that enforces the limits. Pure.
 
-ENDS are the addresses and ports of a connection, and 7 is the number of a service:
+TUPLE stands for the addresses and ports of a connection, and 7 is the number of a service:
 
-    chain admit_7   { limit rate over 5000/second drop; update @open4_7 { ENDS } accept; drop }
-    chain follow_7  { FIN or RST: delete @open4_7 { ENDS }; else prolong the element }
-    chain ended_7   { a FIN or RST goes to the client: delete @open4_7 { ENDS } }
+    chain admit_7   { limit rate over 5000/second drop; update @open4_7 { TUPLE } accept; drop }
+    chain follow_7  { FIN or RST: delete @open4_7 { TUPLE }; else prolong the element }
+    chain ended_7   { a FIN or RST goes to the client: delete @open4_7 { TUPLE } }
 
 `max_connections` is the size of a set with an element for each open connection. `ct count` would walk a list
 of them for each new one. A SYN gets its element for HALF_OPEN_TIME, and the end of the handshake prolongs it.
-That element is the connection's slot, here called its *place*. A *sweep* is the kernel's garbage collection
+That element is the connection's *slot*. A *sweep* is the kernel's garbage collection
 of a set. A connection *pays* when it is counted against the limits.
 
-A full set does not prove a full service: the place of a closed connection stays taken until the kernel's next
-sweep. So clients pass without a place, in proportion to the recent closes (the *churn*), which four token
+A full set does not prove a full service: the slot of a closed connection stays taken until the kernel's next
+sweep. So clients pass without a slot, in proportion to the recent closes (the *churn*), which four token
 buckets measure. With a limit of 100:
 
-| recent closes | clients that pass without a place |
+| recent closes | clients that pass without a slot |
 |---|---|
 | up to 5 | none |
 | up to 20 | 30 |
@@ -23,7 +23,7 @@ buckets measure. With a limit of 100:
 | up to 200 | 390 |
 | more | all, because the set no longer tells anything |
 
-Those clients are in the set `unplaced`, until they close or the audit gives them places.
+Those clients are in the set `unplaced`, until they close or the audit gives them slots.
 
 For a service behind the SYN proxy, a SYN that has not gone through a cookie may be forged. It is `unproven`
 and pays nothing; the ACK that ends its handshake pays instead. Reaching a limit never switches the proxy on,
@@ -33,10 +33,10 @@ These sets have the numbers of services:
 
 | set | added by | effect |
 |---|---|---|
-| LATELY_FULL | a client that finds no place | The daemon counts and audits the service. |
-| CHURNING | a close that overflows a bucket | Clients pass without a place, until the sweep. |
-| CROWDED | `crowding`, near the limit | No client passes without a place. |
-| RESERVED | `audit`, above the limit | New clients are dropped, so unplaced ones get the free places. |
+| LATELY_FULL | a client that finds no slot | The daemon counts and audits the service. |
+| CHURNING | a close that overflows a bucket | Clients pass without a slot, until the sweep. |
+| CROWDED | `crowding`, near the limit | No client passes without a slot. |
+| RESERVED | `audit`, above the limit | New clients are dropped, so unplaced ones get the free slots. |
 | DROPPING | a drop behind the proxy | SYNs are dropped for a moment, and so stay away from the servers. |
 | LEARNING | `table`, while `flows` may lack a flow | Each datagram passes, and its flow is noted. |
 
@@ -65,16 +65,16 @@ from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
-HALF_OPEN_TIME: Final = 5  # s for which a SYN has a place; it covers two retransmissions
+HALF_OPEN_TIME: Final = 5  # s for which a SYN has a slot; it covers two retransmissions
 UNPROVEN_TIME: Final = 65  # s for which a server waits for the end of a handshake
 MIN_BURST: Final = 6  # connections, as a browser opens them
-# The place of a closed connection is free after the kernel's next sweep, which visits the whole set.
+# The slot of a closed connection is free after the kernel's next sweep, which visits the whole set.
 SWEPT_PER_SECOND: Final = 100_000
 MIN_SWEEP_INTERVAL: Final = 0.1  # s
 MAX_FLOWS: Final = 1 << 24
-SWEEP_DELAY: Final = 0.3  # s that a sweep may be late, or take to free the places
+SWEEP_DELAY: Final = 0.3  # s that a sweep may be late, or take to free the slots
 # The sizes of the token buckets, as shares of `max_connections`. Closes within the first bucket admit nobody,
-# so closed connections can block up to a tenth of the places: the bucket's size plus its refill. Finer steps
+# so closed connections can block up to a tenth of the slots: the bucket's size plus its refill. Finer steps
 # would cost a rule each.
 CHURN_SHARES: Final = (0.05, 0.15, 0.45, 1.35)
 FULL_TIME: Final = 2  # s for which LATELY_FULL has a service
@@ -92,8 +92,8 @@ EXPIRING: Final = SET_DYNAMIC | SET_TIMEOUT
 COUNTERS: Final = {"max_connections": "over_connections", "max_connection_rate": "over_rate"}
 UNLIMITED: Final = "unlimited"  # a chain
 BEFORE_IPVS: Final = "before_ipvs"  # a chain
-IS_LAST: Final = rule.tcp_flags(0, FIN | RST, equal=False)
-IS_FIRST: Final = rule.tcp_flags(SYN, SYN | ACK | FIN | RST)
+IS_FIN_OR_RST: Final = rule.tcp_flags(0, FIN | RST, equal=False)
+IS_SYN: Final = rule.tcp_flags(SYN, SYN | ACK | FIN | RST)
 IS_KNOWN: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED)
 IS_ESTABLISHED: Final = rule.has_bits(rule.STATUS, rule.STATUS_ASSURED)
 
@@ -123,7 +123,7 @@ def follow_chain(service: LimitedService) -> str:
 
 
 def unplaced_set(family: Family) -> str:
-    """Return the name of the set that all services share for their clients without a place."""
+    """Return the name of the set that all services share for their clients without a slot."""
     return f"unplaced{DIGIT[family]}"
 
 
@@ -146,7 +146,7 @@ def table(
         _add_nftables_hooks(built, chains, passing, services)
     if chains.ended:
         built.chains["ends"] = Chain(tuple(_dispatch_ends(built, chains.ended)))
-        is_end = rule.of_protocol(Protocol.TCP) + IS_LAST
+        is_end = rule.of_protocol(Protocol.TCP) + IS_FIN_OR_RST
         built.chains["replies"] = Chain((is_end + rule.jump("ends"),), Hooks.LIMITS_REPLIES)
     _add_early(built, chains.proving, chains.stray, chains.follow.keys() | passing.keys())
     return built
@@ -204,7 +204,7 @@ def _add_early(
     """Add the first chain of this table that a packet passes.
 
     It runs before the SYN proxy, so that SYNs can be dropped before they get a cookie. It also runs before
-    our rules that drop the segments of unknown connections, so that such a segment can still free its place.
+    our rules that drop the segments of unknown connections, so that such a segment can still free its slot.
     The FIN of a client whose server was removed is an example.
     """
     tcp = rule.of_protocol(Protocol.TCP)
@@ -212,33 +212,35 @@ def _add_early(
     if proving:
         others = dict.fromkeys(known, UNLIMITED)
         built.chains["proving"] = Chain(_dispatch(built, "prove", others | proving))
-        early.append(tcp + IS_FIRST + rule.jump("proving"))
+        early.append(tcp + IS_SYN + rule.jump("proving"))
     if stray:
         built.chains["stray_ends"] = Chain(_dispatch(built, "stray", stray))
-        is_stray_end = rule.has_bits(rule.STATE, rule.STATE_INVALID) + tcp + IS_LAST + rule.tcp_flags(0, SYN)
+        is_stray_end = (
+            rule.has_bits(rule.STATE, rule.STATE_INVALID) + tcp + IS_FIN_OR_RST + rule.tcp_flags(0, SYN)
+        )
         early.append(is_stray_end + rule.jump("stray_ends"))
     if early:
         built.chains["early"] = Chain(tuple(early), Hooks.LIMITS_EARLY)
 
 
-def _add_maps(built: Objects, word: str, chains: dict[ServiceKey, str]) -> list[tuple[Kind, str]]:
+def _add_maps(built: Objects, prefix: str, chains: dict[ServiceKey, str]) -> list[tuple[Kind, str]]:
     """Add a map from services to their chains for each kind, and return them in the order of IPVS."""
     for key, chain in chains.items():
         kind = kind_of(key)
-        built.elements.setdefault(f"{word}_{kind.name}", {})[kind.encode(key)] = (chain, "")
+        built.elements.setdefault(f"{prefix}_{kind.name}", {})[kind.encode(key)] = (chain, "")
     maps = []
     for kind in KINDS.values():
-        name = f"{word}_{kind.name}"
+        name = f"{prefix}_{kind.name}"
         if name in built.elements:
             built.sets[name] = Set(kind.in_packet, has_verdicts=True)
             maps.append((kind, name))
     return maps
 
 
-def _dispatch(built: Objects, word: str, chains: dict[ServiceKey, str]) -> tuple[bytes, ...]:
+def _dispatch(built: Objects, prefix: str, chains: dict[ServiceKey, str]) -> tuple[bytes, ...]:
     """Return the rules that send a client's packet to the chain of its service."""
     rules = []
-    for kind, name in _add_maps(built, word, chains):
+    for kind, name in _add_maps(built, prefix, chains):
         lookup = rule.load(*kind.in_packet) + rule.dispatch(name)
         for protocol in (Protocol.TCP, Protocol.UDP):
             if protocol in kind.protocols:
@@ -264,11 +266,11 @@ def _sweep_interval(size: int) -> float:
 
 
 def unswept_time(size: int) -> float:
-    """Return the seconds after which the place of a closed connection is free."""
+    """Return the seconds after which the slot of a closed connection is free."""
     return _sweep_interval(size) + SWEEP_DELAY
 
 
-def _unproven(family: Family) -> str:
+def _unproven_set(family: Family) -> str:
     return f"unproven{DIGIT[family]}"
 
 
@@ -278,8 +280,8 @@ class _ServiceChains:
     The public attributes are the names of the chains:
 
     - `admit` accepts or drops a new connection.
-    - `follow` gets the client's packets, and prolongs or frees the place.
-    - `ended` frees the place when a FIN or RST goes to the client. It is "" if the service has no places for
+    - `follow` gets the client's packets, and prolongs or frees the slot.
+    - `ended` frees the slot when a FIN or RST goes to the client. It is "" if the service has no slots for
       TCP.
     - `prove` and `from_proxy` exist only with the SYN proxy, and get the SYNs before and after it.
     """
@@ -289,93 +291,103 @@ class _ServiceChains:
         self._service = service
         self._idle = idle
         self._in_ipvs = in_ipvs
-        self._size = service.vs.max_connections
-        self._unswept_time = unswept_time(self._size)
+        self._max_connections = service.vs.max_connections
+        self._unswept_time = unswept_time(self._max_connections)
         self._has_flows = service.has_flow_sets
-        self._number = rule.next_number(1, service.number)
+        self._load_service_number = rule.next_number(1, service.number)
         self._add_sets()
         self.ended = ""
-        if self._size and service.has(Protocol.TCP):
+        if self._max_connections and service.has(Protocol.TCP):
             self._freed = self._add_chain("freed", [self._note_churn(), ACCEPT])
-            self.ended = self._add_chain("ended", self._ends_by_reply())
+            self.ended = self._add_chain("ended", self._free_slot_on_reply())
         # What a rule does with an admitted TCP connection. Behind the SYN proxy it becomes a jump.
         self._accept = ACCEPT
         if service.is_proxied:
             self._add_chains_behind_proxy()
         else:
-            self.admit = self._add_chain("admit", [*self._exemption(), *self._admission()])
-            self.follow = self._add_chain("follow", self._following())
+            self.admit = self._add_chain("admit", [*self._accept_non_opening(), *self._admit_rules()])
+            self.follow = self._add_chain("follow", self._follow_rules())
 
     def _add_chains_behind_proxy(self) -> None:
         self._accept = rule.jump(self._add_chain("paid", self._after_payment()))
-        self._pay = rule.jump(self._add_chain("pay", self._admission()))
-        self.prove = self._add_chain("prove", self._proving())
-        self.admit = self._add_chain("admit", [*self._exemption(), *self._deferral(), self._pay])
-        self.follow = self._add_chain("follow", self._following())
-        is_first = rule.of_protocol(Protocol.TCP) + IS_FIRST
+        self._pay = rule.jump(self._add_chain("pay", self._admit_rules()))
+        self.prove = self._add_chain("prove", self._drop_syns_before_proxy())
+        self.admit = self._add_chain(
+            "admit", [*self._accept_non_opening(), *self._accept_unproven_syns(), self._pay]
+        )
+        self.follow = self._add_chain("follow", self._follow_rules())
+        is_first = rule.of_protocol(Protocol.TCP) + IS_SYN
         others = rule.jump(self.follow) if self._in_ipvs else ACCEPT
         self.from_proxy = self._add_chain("from_proxy", [is_first + self._pay, others])
 
-    def _add_chain(self, word: str, rules: Iterable[bytes]) -> str:
-        name = f"{word}_{self._service.number}"
+    def _add_chain(self, prefix: str, rules: Iterable[bytes]) -> str:
+        name = f"{prefix}_{self._service.number}"
         self._built.chains[name] = Chain(tuple(rules))
         return name
 
     def _add_sets(self) -> None:
         for family in self._service.families:
-            ends = rule.ENDS[family]
-            if self._size:
-                self._built.sets[self._open(family)] = Set(
-                    ends, flags=EXPIRING, size=self._size, sweep_interval=_sweep_interval(self._size)
+            key_fields = rule.ENDS[family]
+            if self._max_connections:
+                self._built.sets[self._open_set(family)] = Set(
+                    key_fields,
+                    flags=EXPIRING,
+                    size=self._max_connections,
+                    sweep_interval=_sweep_interval(self._max_connections),
                 )
-                self._built.sets[unplaced_set(family)] = Set(ends, flags=EXPIRING)
+                self._built.sets[unplaced_set(family)] = Set(key_fields, flags=EXPIRING)
             if self._service.is_proxied:
-                self._built.sets[_unproven(family)] = Set(ends, flags=EXPIRING)
+                self._built.sets[_unproven_set(family)] = Set(key_fields, flags=EXPIRING)
             if self._has_flows:
-                self._built.sets[self._flows(family)] = Set(ends, flags=EXPIRING, size=MAX_FLOWS)
+                self._built.sets[self._flow_set(family)] = Set(key_fields, flags=EXPIRING, size=MAX_FLOWS)
 
     def _service_is_in(self, set_name: str) -> bytes:
-        return self._number + rule.is_in(set_name)
+        return self._load_service_number + rule.is_in(set_name)
 
     def _add_service_to(self, set_name: str, seconds: float) -> bytes:
-        return self._number + rule.keep_in(set_name, seconds)
+        return self._load_service_number + rule.keep_in(set_name, seconds)
 
-    def _open(self, family: Family) -> str:
+    def _open_set(self, family: Family) -> str:
         return open_set(self._service, family, self._idle)
 
-    def _flows(self, family: Family) -> str:
+    def _flow_set(self, family: Family) -> str:
         return flow_set(self._service, family, self._idle)
 
-    def _proving(self) -> Iterator[bytes]:
+    def _drop_syns_before_proxy(self) -> Iterator[bytes]:
         """Yield the rules that drop new SYNs while the service is in DROPPING."""
         yield IS_KNOWN + ACCEPT
         for keyword, name in DROPPING.items():
-            yield self._service_is_in(name) + self._number + rule.count_in(COUNTERS[keyword]) + DROP
+            yield (
+                self._service_is_in(name)
+                + self._load_service_number
+                + rule.count_in(COUNTERS[keyword])
+                + DROP
+            )
         yield ACCEPT
 
-    def _deferral(self) -> Iterator[bytes]:
+    def _accept_unproven_syns(self) -> Iterator[bytes]:
         """Yield the rules that accept a SYN as `unproven`, so that the end of its handshake pays."""
         for family in self._service.families:
-            note = rule.load(*rule.ENDS[family]) + rule.keep_in(_unproven(family), UNPROVEN_TIME)
+            note = rule.load(*rule.ENDS[family]) + rule.keep_in(_unproven_set(family), UNPROVEN_TIME)
             yield rule.only(family, Protocol.TCP) + note + ACCEPT
 
     def _pay_when_proven(self, family: Family) -> bytes:
         is_open = rule.only(family, Protocol.TCP) + rule.tcp_flags(0, FIN | RST) + IS_ESTABLISHED
-        return is_open + rule.load(*rule.ENDS[family]) + rule.is_in(_unproven(family)) + self._pay
+        return is_open + rule.load(*rule.ENDS[family]) + rule.is_in(_unproven_set(family)) + self._pay
 
     def _after_payment(self) -> Iterator[bytes]:
         for family in self._service.families:
             tcp = rule.only(family, Protocol.TCP)
-            ends = rule.load(*rule.ENDS[family])
-            yield tcp + ends + rule.delete_from(_unproven(family))
-            if self._size:
+            load_tuple = rule.load(*rule.ENDS[family])
+            yield tcp + load_tuple + rule.delete_from(_unproven_set(family))
+            if self._max_connections:
                 yield from self._prolong(family)
         yield ACCEPT
 
     def _churn_buckets(self) -> list[tuple[int, int]]:
         """Return the rate and the size of each token bucket that measures the closes. With a small limit the
         first bucket has no room at all."""
-        first, *others = (self._size * share for share in CHURN_SHARES)
+        first, *others = (self._max_connections * share for share in CHURN_SHARES)
         sizes = [math.floor(first), *map(math.ceil, others)]
         return [(math.ceil(size / self._unswept_time), size) for size in sizes]
 
@@ -391,18 +403,18 @@ class _ServiceChains:
             steps.append(overflows + self._add_service_to(name, self._unswept_time))
         return b"".join(steps)
 
-    def _free(self, family: Family, ends: bytes) -> Iterator[bytes]:
-        for name in (self._open(family), unplaced_set(family)):
-            yield ends + rule.is_in(name) + ends + rule.delete_from(name) + rule.jump(self._freed)
+    def _free_slot(self, family: Family, load_tuple: bytes) -> Iterator[bytes]:
+        for name in (self._open_set(family), unplaced_set(family)):
+            yield load_tuple + rule.is_in(name) + load_tuple + rule.delete_from(name) + rule.jump(self._freed)
 
     def _count_drop(self, keyword: str) -> bytes:
         """Return the end of a rule that drops a packet, and counts it for the limit `keyword`."""
         note = b""
         if self._service.is_proxied:
             note = self._add_service_to(DROPPING[keyword], DROPPING_TIME)
-        return note + self._number + rule.count_in(COUNTERS[keyword]) + DROP
+        return note + self._load_service_number + rule.count_in(COUNTERS[keyword]) + DROP
 
-    def _exemption(self) -> Iterator[bytes]:
+    def _accept_non_opening(self) -> Iterator[bytes]:
         """Yield the rules that accept the packets which open no connection."""
         service = self._service
         if service.has(Protocol.TCP) and not self._in_ipvs:
@@ -411,39 +423,39 @@ class _ServiceChains:
         elif service.has(Protocol.TCP) and service.is_tracked:
             yield IS_KNOWN + ACCEPT  # a repeated SYN, which the SYN proxy lets pass too
 
-    def _admission(self) -> Iterator[bytes]:
-        """Yield the rules that accept or drop a new connection: first by the rate, then by a free place."""
+    def _admit_rules(self) -> Iterator[bytes]:
+        """Yield the rules that accept or drop a new connection: first by the rate, then by a free slot."""
         service = self._service
         if rate := service.vs.max_connection_rate:
             yield rule.over_rate(rate, max(MIN_BURST, rate)) + self._count_drop("max_connection_rate")
-        if service.has(Protocol.TCP) and self._size:
+        if service.has(Protocol.TCP) and self._max_connections:
             yield self._service_is_in(RESERVED) + self._count_drop("max_connections")
         for family in service.families:
-            if service.has(Protocol.TCP) and self._size:
-                yield self._take_tcp(family, self._open(family)) + self._accept
+            if service.has(Protocol.TCP) and self._max_connections:
+                yield self._take_tcp_slot(family, self._open_set(family)) + self._accept
             if service.has(Protocol.UDP):
                 yield (
                     rule.only(family, Protocol.UDP)
-                    + self._take_udp(family)
+                    + self._take_udp_slot(family)
                     + self._note_flow(family)
                     + ACCEPT
                 )
-        if not self._size:
+        if not self._max_connections:
             yield self._accept
             return
         yield self._add_service_to(LATELY_FULL, FULL_TIME)
         if service.has(Protocol.TCP):
-            yield from self._admission_without_place()
+            yield from self._admit_without_slot()
         yield self._count_drop("max_connections")
 
-    def _admission_without_place(self) -> Iterator[bytes]:
+    def _admit_without_slot(self) -> Iterator[bytes]:
         """Yield the rules that admit clients although the set is full.
 
         If bucket N has overflowed, bucket N + 1 bounds the closes that may be waiting for the sweep: at most
         twice its size, which is its content plus its refill. So many clients are admitted. If the last bucket
         has overflowed, there is no bound.
         """
-        notes = [self._take_tcp(family, unplaced_set(family)) for family in self._service.families]
+        notes = [self._take_tcp_slot(family, unplaced_set(family)) for family in self._service.families]
         let_pass = rule.jump(self._add_chain("pass", [*notes, self._accept]))
         allowances = [rule.within_rate(rate, 2 * size) for rate, size in self._churn_buckets()[1:]]
         unbounded = b""
@@ -451,30 +463,30 @@ class _ServiceChains:
         for name, allowance in zip(CHURNING, [*allowances, unbounded], strict=True):
             yield self._service_is_in(name) + allowance + let_pass
 
-    def _take_tcp(self, family: Family, name: str) -> bytes:
-        """Return the expressions that give a TCP connection a place in the set `name`, for HALF_OPEN_TIME.
+    def _take_tcp_slot(self, family: Family, name: str) -> bytes:
+        """Return the expressions that give a TCP connection a slot in the set `name`, for HALF_OPEN_TIME.
 
         The element is added with the long idle time, and then shortened. An element keeps the timeout with
         which it was added, and nft(8) cannot load a saved element that expires later than its timeout, as it
         would once it is prolonged.
         """
-        ends = rule.load(*rule.ENDS[family])
-        take = ends + rule.keep_in(name, self._idle.tcp)
-        shorten = ends + rule.keep_in(name, min(HALF_OPEN_TIME, self._idle.tcp))
+        load_tuple = rule.load(*rule.ENDS[family])
+        take = load_tuple + rule.keep_in(name, self._idle.tcp)
+        shorten = load_tuple + rule.keep_in(name, min(HALF_OPEN_TIME, self._idle.tcp))
         return rule.only(family, Protocol.TCP) + take + shorten
 
-    def _take_udp(self, family: Family) -> bytes:
-        if not self._size:
+    def _take_udp_slot(self, family: Family) -> bytes:
+        if not self._max_connections:
             return b""
-        return rule.load(*rule.ENDS[family]) + rule.keep_in(self._open(family), self._idle.udp)
+        return rule.load(*rule.ENDS[family]) + rule.keep_in(self._open_set(family), self._idle.udp)
 
     def _note_flow(self, family: Family) -> bytes:
         if not self._has_flows:
             return b""
-        return rule.load(*rule.ENDS[family]) + rule.keep_in(self._flows(family), self._idle.udp)
+        return rule.load(*rule.ENDS[family]) + rule.keep_in(self._flow_set(family), self._idle.udp)
 
-    def _following(self) -> Iterator[bytes]:
-        """Yield the rules that prolong or free the place of an open connection. With IPVS they also send new
+    def _follow_rules(self) -> Iterator[bytes]:
+        """Yield the rules that prolong or free the slot of an open connection. With IPVS they also send new
         connections to `admit`."""
         service = self._service
         if service.has_mark and service.is_tracked:  # answers can have the mark, too
@@ -484,7 +496,7 @@ class _ServiceChains:
                 yield rule.of_protocol(Protocol.TCP) + rule.tcp_flags(SYN, SYN | RST) + rule.jump(self.admit)
             if service.is_proxied:
                 yield from map(self._pay_when_proven, service.families)
-            if self._size:
+            if self._max_connections:
                 for family in service.families:
                     yield from self._follow_tcp(family)
         if service.has(Protocol.UDP):
@@ -496,41 +508,49 @@ class _ServiceChains:
 
     def _follow_tcp(self, family: Family) -> Iterator[bytes]:
         tcp = rule.only(family, Protocol.TCP)
-        ends = rule.load(*rule.ENDS[family])
-        freeings = [tcp + freeing for freeing in self._free(family, ends)]
-        closing = self._add_chain(f"closing{DIGIT[family]}", [*freeings, ACCEPT])
-        yield tcp + IS_LAST + rule.jump(closing)
+        load_tuple = rule.load(*rule.ENDS[family])
+        free_rules = [tcp + free_rule for free_rule in self._free_slot(family, load_tuple)]
+        closing = self._add_chain(f"closing{DIGIT[family]}", [*free_rules, ACCEPT])
+        yield tcp + IS_FIN_OR_RST + rule.jump(closing)
         yield from self._prolong(family)
 
     def _prolong(self, family: Family) -> Iterator[bytes]:
         is_open = rule.only(family, Protocol.TCP)
         if self._service.is_tracked:
             is_open += IS_ESTABLISHED
-        ends = rule.load(*rule.ENDS[family])
-        for name in (self._open(family), unplaced_set(family)):
-            yield is_open + ends + rule.is_in(name) + ends + rule.keep_in(name, self._idle.tcp) + ACCEPT
+        load_tuple = rule.load(*rule.ENDS[family])
+        for name in (self._open_set(family), unplaced_set(family)):
+            yield (
+                is_open
+                + load_tuple
+                + rule.is_in(name)
+                + load_tuple
+                + rule.keep_in(name, self._idle.tcp)
+                + ACCEPT
+            )
 
     def _follow_udp(self, family: Family) -> Iterator[bytes]:
-        """Yield the rules that accept a datagram of an open flow, and renew or take the flow's place.
+        """Yield the rules that accept a datagram of an open flow, and renew or take the flow's slot.
 
-        If the set is full, taking a place fails. The last rule then accepts the datagram anyway.
+        If the set is full, taking a slot fails. The last rule then accepts the datagram anyway.
         """
         is_open = rule.only(family, Protocol.UDP)
         if self._has_flows:
             yield is_open + self._service_is_in(LEARNING) + self._note_flow(family)
             is_open += (
-                rule.load(*rule.ENDS[family]) + rule.is_in(self._flows(family)) + self._note_flow(family)
+                rule.load(*rule.ENDS[family]) + rule.is_in(self._flow_set(family)) + self._note_flow(family)
             )
         else:
             is_open += IS_KNOWN
-        yield is_open + self._take_udp(family) + ACCEPT
-        if self._size:
+        yield is_open + self._take_udp_slot(family) + ACCEPT
+        if self._max_connections:
             yield is_open + ACCEPT
 
-    def _ends_by_reply(self) -> Iterator[bytes]:
-        """Yield the rules that free a place by a packet to the client, whose ends are swapped."""
+    def _free_slot_on_reply(self) -> Iterator[bytes]:
+        """Yield the rules that free a slot by a packet to the client, whose source and destination are
+        swapped."""
         for family in self._service.families:
             source, source_port, destination, destination_port = rule.ENDS[family]
-            of_client = rule.load(destination, destination_port, source, source_port)
-            for freeing in self._free(family, of_client):
-                yield rule.only(family, Protocol.TCP) + freeing
+            load_client_tuple = rule.load(destination, destination_port, source, source_port)
+            for free_rule in self._free_slot(family, load_client_tuple):
+                yield rule.only(family, Protocol.TCP) + free_rule

@@ -3,7 +3,7 @@
 The table changes in place, so a reload leaves the counts of other services alone. A new set, as for another
 limit, first gets the connections that the kernel has, and only then do the rules use it.
 
-A *place* is a connection's slot in the set of its service. An element is passed to the codec as its key, its
+Each connection takes a slot in the set of its service. An element is passed to the codec as its key, its
 value (always empty), and the milliseconds that it has left.
 
 A UDP flow that the set `flows` lacks would be taken for a new flow, and could be dropped. So while that set
@@ -12,7 +12,7 @@ Learning ends when a complete reading of the kernel's connections has filled `fl
 the UDP timeout, when each flow has either sent a datagram or expired.
 
 At a start, a service can inherit its `flows` from the table of the previous daemon (see `inheritance`). Such
-a service is called an *heir*, and only finishes the learning time that it had left.
+a service only finishes the learning time that it had left.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.limits import inheritance, rules
-from keepalive_py.dataplane.limits.connections import Members, OpenConnections, Reading
+from keepalive_py.dataplane.limits.connections import OpenConnections, Reading, TimedElements
 from keepalive_py.dataplane.session_rules.timeout_table import TimeoutTable
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs.nft_expressions import length_of
@@ -36,8 +36,8 @@ T = TypeVar("T")
 LimitKey = tuple[int, str]  # the number of a service, and the keyword of one of its limits
 
 NUMBER: Final = struct.Struct("=I")  # of a service, as a key
-MAX_RESERVED: Final = 1 << 16  # places of a new set for which the kernel reserves memory, some 32 bytes each
-RESERVED_AT_ONCE: Final = 1 << 20  # places of the sets that one transaction creates
+MAX_RESERVED: Final = 1 << 16  # slots of a new set for which the kernel reserves memory, some 32 bytes each
+RESERVED_AT_ONCE: Final = 1 << 20  # slots of the sets that one transaction creates
 EXPIRES_SOON: Final = 500  # ms
 
 
@@ -53,7 +53,7 @@ class _NewSets(NamedTuple):
     """The sets that one repair has filled."""
 
     names: set[str]
-    reading: Reading[Members]
+    reading: Reading[TimedElements]
     learning_services: set[int]
 
 
@@ -79,30 +79,37 @@ class LimitTable(TimeoutTable):
             return False
         if self.is_intact():
             return False
-        expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
-        filled = self._fill_new_sets(wanted, wanted.connections, expiring)
+        connection_sets = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
+        filled = self._fill_new_sets(wanted, wanted.connections, connection_sets)
         has_changed = super().repair()  # from now on, the rules use the new sets
         if filled.names:
             self._catch_up_sets(wanted, wanted.connections, filled)
-        self._filled = expiring
+        self._filled = connection_sets
         return has_changed
 
-    def _fill_new_sets(self, wanted: Objects, connections: OpenConnections, expiring: set[str]) -> _NewSets:
-        found = self.listing()
-        heirs = inheritance.with_noted_flows(self, found, wanted, connections) if self._is_start else []
-        present = self.reusable(found, wanted)
+    def _fill_new_sets(
+        self, wanted: Objects, connections: OpenConnections, connection_sets: set[str]
+    ) -> _NewSets:
+        listing = self.listing()
+        inheriting = (
+            inheritance.with_noted_flows(self, listing, wanted, connections) if self._is_start else []
+        )
+        present = self.reusable(listing, wanted)
         if present is None:
             self._filled.clear()
         else:
             self._filled &= present.sets.keys()
-        # Read the elements for the new sets: from the kernel's connections, and for heirs from the old table.
-        new_sets = expiring - self._filled
-        before = connections.read(new_sets) if new_sets else Reading[Members]({})
-        partly_read = [service for service in heirs if service.number in before.incomplete]
+        # Read the elements for the new sets: from the kernel's connections, and inherited ones from the old
+        # table.
+        new_sets = connection_sets - self._filled
+        before = connections.read(new_sets) if new_sets else Reading[TimedElements]({})
+        partly_read = [service for service in inheriting if service.number in before.incomplete]
         inherited = inheritance.read_flows(self, partly_read, connections.idle)
         self._is_start = False
-        learners = _with_flow_sets(connections, new_sets)
-        periods = self._learning_periods(learners, {heir.number for heir in heirs}, connections.idle.udp)
+        learning_services = _with_flow_sets(connections, new_sets)
+        periods = self._learning_periods(
+            learning_services, {service.number for service in inheriting}, connections.idle.udp
+        )
 
         # Create and fill the new sets while no rule uses them.
         if present is None:
@@ -113,28 +120,31 @@ class LimitTable(TimeoutTable):
         for name, listed in before.sets.items():
             members = inherited.get(name, {}) | listed
             self._add(name, dict(islice(members.items(), wanted.sets[name].size)))
-        return _NewSets(new_sets, before, learners)
+        return _NewSets(new_sets, before, learning_services)
 
     def _catch_up_sets(self, wanted: Objects, connections: OpenConnections, filled: _NewSets) -> None:
         """Account for the connections that began or ended before the rules were written."""
-        new_sets, before, learners = filled
+        new_sets, before, learning_services = filled
         after = connections.read(new_sets)
-        unread = _place_sets(connections, after.incomplete)
+        unread = _slot_sets(connections, after.incomplete)
         for name in new_sets - unread:
-            # Sets of places have the limit as their size, and sets of flows have MAX_FLOWS.
-            is_quota = wanted.sets[name].size != rules.MAX_FLOWS
-            self._catch_up(name, before.sets[name], after.sets[name], is_quota=is_quota)
-        self.free(rules.LEARNING, set(map(NUMBER.pack, learners - after.incomplete)))
+            # Sets of slots have the limit as their size, and sets of flows have MAX_FLOWS.
+            is_slot_set = wanted.sets[name].size != rules.MAX_FLOWS
+            self._catch_up(name, before.sets[name], after.sets[name], is_slot_set=is_slot_set)
+        self.free(rules.LEARNING, set(map(NUMBER.pack, learning_services - after.incomplete)))
 
-    def _learning_periods(self, learners: set[int], heirs: set[int], seconds: int) -> Members:
-        """Return the elements for LEARNING. The `heirs` only finish a period that is under way."""
-        periods = {NUMBER.pack(number): (seconds, seconds) for number in learners - heirs}
-        under_way = inheritance.read_members(self, rules.LEARNING, seconds) if heirs else {}
-        for key in under_way.keys() & map(NUMBER.pack, heirs):
+    def _learning_periods(
+        self, learning_services: set[int], inheriting: set[int], seconds: int
+    ) -> TimedElements:
+        """Return the elements for LEARNING. The `inheriting` services only finish a period that is under
+        way."""
+        periods = {NUMBER.pack(number): (seconds, seconds) for number in learning_services - inheriting}
+        under_way = inheritance.read_members(self, rules.LEARNING, seconds) if inheriting else {}
+        for key in under_way.keys() & map(NUMBER.pack, inheriting):
             periods[key] = under_way[key]
         return periods
 
-    def _begin_learning(self, periods: Members) -> None:
+    def _begin_learning(self, periods: TimedElements) -> None:
         if periods:
             self._may_be_learning = True
             self.free(rules.LEARNING, periods)  # an element would keep its earlier timeout
@@ -156,7 +166,7 @@ class LimitTable(TimeoutTable):
         def encode(name: str) -> list[bytes]:
             key = bytes(length_of(sets[name].key))
             part = Objects(sets={name: sets[name]})
-            if not sets[name].sweep_interval:  # it has no places
+            if not sets[name].sweep_interval:  # it has no slots
                 return list(self.codec.changes(Objects(), part))
             part.elements[name] = {key: MEMBER}
             return [*self.codec.changes(Objects(), part), *self.codec.delete_elements(name, [key])]
@@ -174,35 +184,35 @@ class LimitTable(TimeoutTable):
         duration = seconds * 1000
         present = dict(self.expirations(name))
         wanted = set(map(NUMBER.pack, numbers))
-        if wanted != present.keys() or any(left < duration / 2 for left in present.values()):
+        if wanted != present.keys() or any(ms_left < duration / 2 for ms_left in present.values()):
             additions = self.codec.add_expiring(name, [(key, b"", duration) for key in wanted], seconds)
             self.transact([self.codec.flush(name), *additions])
 
-    def give_places(self, name: str, source: str, keys: Collection[bytes], *, size: int, idle: int) -> None:
-        """Move as many of these clients from the set `source` as the set `name` has free places."""
-        free_places = max(0, size - len(self.keys(name)))
-        waiting = [(key, b"", left) for key, left in self.expirations(source) if key in keys]
+    def give_slots(self, name: str, source: str, keys: Collection[bytes], *, size: int, idle: int) -> None:
+        """Move as many of these clients from the set `source` as the set `name` has free slots."""
+        free_slots = max(0, size - len(self.keys(name)))
+        waiting = [(key, b"", ms_left) for key, ms_left in self.expirations(source) if key in keys]
 
-        def move(some: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
-            deletions = self.codec.delete_elements(source, [key for key, _, _ in some])
-            return [*deletions, *self.codec.add_expiring(name, some, idle)]
+        def move(batch: Sequence[tuple[bytes, bytes, int]]) -> list[bytes]:
+            deletions = self.codec.delete_elements(source, [key for key, _, _ in batch])
+            return [*deletions, *self.codec.add_expiring(name, batch, idle)]
 
         try:
-            self._change_present(waiting[:free_places], move)
+            self._change_present(waiting[:free_slots], move)
         except KernelError as error:
-            # ENFILE means that the set is full: the places that seem free are still waiting for the kernel's
+            # ENFILE means that the set is full: the slots that seem free are still waiting for the kernel's
             # garbage collection.
             if error.errno != errno.ENFILE:
                 raise
 
-    def _catch_up(self, name: str, before: Members, after: Members, *, is_quota: bool) -> None:
+    def _catch_up(self, name: str, before: TimedElements, after: TimedElements, *, is_slot_set: bool) -> None:
         """Correct a set for the connections that began or ended while it was being filled.
 
         - A set of flows gets the flows that have begun.
-        - A set of places (`is_quota`) loses the connections that have ended. A connection that has begun gets
-          no place: it could end just before we add the place, which would then stay taken.
+        - A set of slots (`is_slot_set`) loses the connections that have ended. A connection that has begun
+          gets no slot: it could end just before we add the slot, which would then stay taken.
         """
-        if not is_quota:
+        if not is_slot_set:
             self._add(name, {key: after[key] for key in after.keys() - before.keys()})
         else:
             self.free(name, before.keys() - after.keys())
@@ -211,28 +221,30 @@ class LimitTable(TimeoutTable):
         """Delete these elements of a set, and return how many of them it still had."""
         if not keys:
             return 0
-        taken = [key for key, left in self.expirations(name) if key in keys and left > EXPIRES_SOON]
-        self._change_present(taken, lambda some: list(self.codec.delete_elements(name, some)))
+        taken = [key for key, ms_left in self.expirations(name) if key in keys and ms_left > EXPIRES_SOON]
+        self._change_present(taken, lambda batch: list(self.codec.delete_elements(name, batch)))
         return len(taken)
 
     def _change_present(self, elements: Sequence[T], encode: Callable[[Sequence[T]], list[bytes]]) -> None:
         """Change elements in batches. One element that has just left, or finds no room, fails its whole
         transaction. Then each half of the batch is tried alone."""
         for start in range(0, len(elements), MAX_ELEMENTS):
-            some = elements[start : start + MAX_ELEMENTS]
+            batch = elements[start : start + MAX_ELEMENTS]
             try:
-                self.transact(encode(some))
+                self.transact(encode(batch))
             except KernelError as error:
-                if len(some) > 1 and error.errno in (errno.ENOENT, errno.ENFILE):
-                    self._change_present(some[: len(some) // 2], encode)
-                    self._change_present(some[len(some) // 2 :], encode)
+                if len(batch) > 1 and error.errno in (errno.ENOENT, errno.ENFILE):
+                    self._change_present(batch[: len(batch) // 2], encode)
+                    self._change_present(batch[len(batch) // 2 :], encode)
                 elif error.errno != errno.ENOENT:
                     raise
 
-    def _add(self, name: str, members: Members) -> None:
+    def _add(self, name: str, members: TimedElements) -> None:
         for idle in {seconds for seconds, _ in members.values()}:
             elements = [
-                (key, b"", left * 1000) for key, (seconds, left) in members.items() if seconds == idle
+                (key, b"", seconds_left * 1000)
+                for key, (seconds, seconds_left) in members.items()
+                if seconds == idle
             ]
             try:
                 self.transact_in_parts(singly(self.codec.add_expiring(name, elements, idle)))
@@ -251,7 +263,7 @@ class LimitTable(TimeoutTable):
         }
 
     def lately_full(self) -> list[int]:
-        """Return the numbers of the services in which a client has just found no place."""
+        """Return the numbers of the services in which a client has just found no slot."""
         return [NUMBER.unpack(key)[0] for key in self.keys(rules.LATELY_FULL)]
 
 
@@ -265,8 +277,8 @@ def _with_flow_sets(connections: OpenConnections, names: Collection[str]) -> set
     }
 
 
-def _place_sets(connections: OpenConnections, numbers: Collection[int]) -> set[str]:
-    """Return the names of the sets with the places of these services."""
+def _slot_sets(connections: OpenConnections, numbers: Collection[int]) -> set[str]:
+    """Return the names of the sets with the slots of these services."""
     return {
         rules.open_set(service, family, connections.idle)
         for service in connections.services

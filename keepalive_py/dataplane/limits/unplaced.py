@@ -22,14 +22,14 @@ class Unplaced:
             for key in table.keys(rules.unplaced_set(family)):
                 self._by_destination[_destination(key)].add(key)
 
-    def beside(self, places: Iterable[bytes]) -> set[bytes]:
-        """Return the unplaced clients of the service to which the slots `places` belong.
+    def of_same_service(self, slots: Iterable[bytes]) -> set[bytes]:
+        """Return the unplaced clients of the service to which these `slots` belong.
 
         An element does not name its service. So the clients are matched by destination: those that connect to
-        the same address and port as any of the `places`. That also works for a service by firewall mark.
+        the same address and port as any of the `slots`. That also works for a service by firewall mark.
         """
         clients: set[bytes] = set()
-        for destination in {_destination(key) for key in places}:
+        for destination in {_destination(key) for key in slots}:
             clients |= self._by_destination[destination]
         return clients
 

@@ -104,9 +104,9 @@ class DestinationNat:
         self._may_modernize = False
         self._statistics = Statistics()
         self._statistics_lock = threading.Lock()
-        # The removed servers and the new UDP services, which the next sweep passes to `flows.delete_stale`.
-        self._removed: set[Member] = set()
-        self._added: set[ServiceKey] = set()
+        # The next sweep passes these two to `flows.delete_stale`.
+        self._removed_servers: set[Member] = set()
+        self._new_udp_services: set[ServiceKey] = set()
         self._has_stale_counters = False
         self._sweep_pace = Pace(FOLLOW_UP, share=SWEEP_SHARE, interval=0)
         self._prune_pace = Pace(FOLLOW_UP, share=PRUNE_SHARE, interval=0)
@@ -198,12 +198,12 @@ class DestinationNat:
         """Note the changes that leave stale connections behind."""
         for key in changed:
             if key in before:
-                kept = after[key].destinations if key in after else {}
-                self._removed.update(
-                    (key, server) for server in before[key].destinations if server not in kept
+                remaining = after[key].destinations if key in after else {}
+                self._removed_servers.update(
+                    (key, server) for server in before[key].destinations if server not in remaining
                 )
             elif key in after and key.protocol is Protocol.UDP:
-                self._added.add(key)
+                self._new_udp_services.add(key)
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         _, refusals = _try_steps({}, diff(table, {}))
@@ -223,7 +223,7 @@ class DestinationNat:
             self._sweeping = asyncio.get_running_loop().create_task(self._sweep(), name="stale connections")
 
     def _needs_sweep(self) -> bool:
-        return bool(self._removed or self._added) or self._is_prune_due()
+        return bool(self._removed_servers or self._new_udp_services) or self._is_prune_due()
 
     def _is_prune_due(self) -> bool:
         return (
@@ -233,7 +233,7 @@ class DestinationNat:
     async def _sweep(self) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again
             while self._needs_sweep():
-                if self._removed or self._added:
+                if self._removed_servers or self._new_udp_services:
                     await self._sweep_and_pause()
                 if self._is_prune_due():
                     _, cost = await timed_in_thread(self._namespace, self._prune_counters)
@@ -243,23 +243,23 @@ class DestinationNat:
     async def _sweep_and_pause(self) -> None:
         _, cost = await timed_in_thread(self._namespace, self._sweep_once)
         # More work has come meanwhile. Pause first, because the sweep's thread slows the health checks down.
-        if self._removed or self._added:
+        if self._removed_servers or self._new_udp_services:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._closing.wait(), self._sweep_pace.after(cost))
 
     def _sweep_once(self) -> None:
         with self._table_lock:
             table = {key: placed.entry for key, placed in self.table.contents.services.items()}
-            removed = self._removed
-            added = self._added
-            self._removed = set()
-            self._added = set()
+            removed = self._removed_servers
+            added = self._new_udp_services
+            self._removed_servers = set()
+            self._new_udp_services = set()
         try:
             flows.delete_stale(table, removed, added)
         except (KeepaliveError, OSError):  # leave the work for the next sweep
             with self._table_lock:
-                self._removed |= removed
-                self._added |= added
+                self._removed_servers |= removed
+                self._new_udp_services |= added
             raise
         self._has_stale_counters |= bool(removed)
 
@@ -271,7 +271,7 @@ class DestinationNat:
         with contextlib.closing(NamedTable(SERVICES_TABLE)) as reader:
             counters = {name: reader.counters(name) for name in names}
         with self._table_lock:
-            self.table.prune_counters(counters, self._removed)
+            self.table.prune_counters(counters, self._removed_servers)
         self._has_stale_counters = False
 
     async def counters(

@@ -327,7 +327,7 @@ async def test_drops_just_before_a_remedy_are_counted(node):
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 0, "local_ports": 64}
 
 
-async def test_ports_that_fill_quickly_get_relief_without_a_count_of_all_entries(node, monkeypatch):
+async def test_ports_that_fill_quickly_are_freed_without_a_count_of_all_entries(node, monkeypatch):
     monkeypatch.setattr(kernel, "scan_all", lambda _: pytest.fail("the ports run out meanwhile"))
     monkeypatch.setattr(sessions, "_sweep", lambda family: None)
     node.limit = 1_000_000

@@ -105,5 +105,5 @@ async def test_a_kernel_that_frees_no_places_runs_the_service_with_its_rate_alon
 
     (service,) = limits._services
     assert (service.vs.max_connections, service.vs.max_connection_rate) == (0, 7)
-    (problem,) = limits._impossible
+    (problem,) = limits._unenforceable
     assert (problem.kind, problem.where) == ("limit_missing", "TCP 192.0.2.1:80")

@@ -11,11 +11,11 @@ async def test_close_sweeps_what_is_left_without_the_pause(monkeypatch):
     nat, swept, is_done = dataplane.DestinationNat(None), [], threading.Event()
 
     def sweep_once():
-        swept.extend(nat._removed)
-        nat._removed = {"second"} - set(swept)
+        swept.extend(nat._removed_servers)
+        nat._removed_servers = {"second"} - set(swept)
         is_done.set()
 
-    nat._sweep_once, nat._removed = sweep_once, {"first"}
+    nat._sweep_once, nat._removed_servers = sweep_once, {"first"}
     nat._start_sweep()
     await asyncio.to_thread(is_done.wait, 30)
     await asyncio.wait_for(nat.close(), 30)

@@ -38,7 +38,7 @@ async def test_a_change_passes_the_routine_comparison(monkeypatch, refused):
     await cancel_and_wait([task])
 
 
-async def test_the_routine_comparison_waits_for_the_end_of_a_rush(virtual_clock, monkeypatch):
+async def test_the_routine_comparison_waits_for_the_end_of_a_busy_period(virtual_clock, monkeypatch):
     computed = []
 
     def desired(indexes):

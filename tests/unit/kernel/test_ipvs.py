@@ -43,7 +43,7 @@ def received(attributes: bytes) -> memoryview:
     return memoryview(GENERIC_HEADER + attributes)
 
 
-# ---------------------------------------------------------------- the law
+# ---------------------------------------------------------------- the property tests
 
 
 @given(keys)

@@ -24,8 +24,8 @@ from keepalive_py.observer.targets import Members, Target, names_of
 from keepalive_py.observer.watch import Pools, Watch
 
 VIP = Endpoint(ip_address("192.0.2.1"), 80)
-# Servers drop a forged source and refuse a barred one. A mute client never answers.
-ILL_BEHAVED = ("forged", "barred", "mute")
+# Servers drop a forged source and refuse a denied one. A mute client never answers.
+ILL_BEHAVED = ("forged", "denied", "mute")
 
 
 class Network:
@@ -63,7 +63,7 @@ class Network:
         delay = self.round_trip(target)
         if delay is None and tries < 3 and client not in ILL_BEHAVED:
             self.loop.call_later(1, self.send_syn, client, target, tries + 1)
-        if delay is None or client in ("forged", "barred") or target in self.crashed:
+        if delay is None or client in ("forged", "denied") or target in self.crashed:
             return
         if target.way.sees_answers:
             self.loop.call_later(delay, self.complete, client, target)

@@ -1,4 +1,5 @@
-"""Replication keeps its laws in generated histories, which notice when one of its rules is taken away."""
+"""Replication keeps its properties in generated histories, which notice when one of its rules is taken
+away."""
 
 import asyncio
 import itertools
@@ -34,7 +35,7 @@ from keepalive_py.sessions.replication.rules import FORGET_TIME
 from keepalive_py.sessions.replication.sender import Sender
 
 
-def test_the_laws_hold(capsys):
+def test_the_properties_hold(capsys):
     counts = sum((simulate(seed).counts for seed in range(6)), Counter())
     assert counts["entries inspected"] > 1000
     with capsys.disabled():
@@ -484,7 +485,7 @@ async def test_the_newer_use_of_a_port_wins_in_any_order(
         for record, time in order:
             if isinstance(time, EndTime):
                 journal.add(EndReport(extract_server_tuples([record]), time, is_certain))
-                reconciler.forget(*journal.take(math.inf))
+                reconciler.delete_ended(*journal.take(math.inf))
             else:
                 assert reconciler.add(4, {record: time})[1] == []
         assert [(each.record, each.timestamp) for each in kernel.all()] == (

@@ -39,7 +39,7 @@ def shortage_after(resource, trend, dropped=0):
     return shortage
 
 
-# ---------------------------------------------------------------- the census
+# ---------------------------------------------------------------- the counts
 
 
 def test_each_entry_is_counted_once_by_its_owner_and_kind():
@@ -216,7 +216,7 @@ def test_which_local_addresses_have_a_problem(used, dropped, severities):
     assert [problem.severity.value for problem in reported] == severities
 
 
-def test_shorter_timeouts_are_forecast_only_where_there_is_a_survey():
+def test_shorter_timeouts_are_forecast_only_where_there_is_a_scan():
     scan = count_entries([Entry(WEB, ports=ports(size=100))] * 85, 1000)
     trend = trend_of(Usage(addresses=scan.addresses()))
     shortage = shortage_after(PORTS, trend)

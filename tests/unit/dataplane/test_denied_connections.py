@@ -1,4 +1,4 @@
-"""The search for connections of barred clients, which decides whether every packet is looked up."""
+"""The search for connections of denied clients, which decides whether every packet is looked up."""
 
 import random
 from ipaddress import ip_address
@@ -24,7 +24,7 @@ def client_sets(allowed, denied):
 
 
 @pytest.mark.parametrize("last", ["255.255.255.255", "ffff:" * 7 + "ffff", "10.0.1.9", "fd00::109"])
-def test_a_client_is_barred_as_the_lines_say(last):
+def test_a_client_is_denied_as_the_lines_say(last):
     generator, clients = random.Random(1), [ip_address(last) - each for each in range(30)][::-1]
     family = Family.INET6 if ":" in last else Family.INET
 
@@ -38,11 +38,11 @@ def test_a_client_is_barred_as_the_lines_say(last):
         allowed, denied = drawn(), drawn()
         sets = client_sets(allowed, denied)
         for policy in (OPEN, CLOSED, DENYING, Policy(allow=("good",)), Policy(("good",), ("bad",))):
-            is_barred = sets.barring(policy, family)
+            denies = sets.denial_test(policy, family)
             for client in clients:
                 is_denied = policy.deny and any(client in each for each in denied)
                 is_unknown = policy.allow and not any(client in each for each in allowed)
-                assert is_barred(client.packed) == bool(is_denied or is_unknown or policy.fault)
+                assert denies(client.packed) == bool(is_denied or is_unknown or policy.fault)
 
 
 def at_port(port):
@@ -78,20 +78,22 @@ def listed(tmp_path, monkeypatch):
     ],
 )
 def test_a_connection_counts_if_its_service_bars_its_client(listed, policies, client, port, is_found):
-    barred = connections.DeniedConnections(policies, client_sets([], [read_range("10.1.0.0/24")]))
+    denied_connections = connections.DeniedConnections(policies, client_sets([], [read_range("10.1.0.0/24")]))
     listed((client, port))
-    barred.search(TIMEOUT)
-    assert barred.may_exist == is_found
+    denied_connections.search(TIMEOUT)
+    assert denied_connections.may_exist == is_found
     listed()
-    barred.search(TIMEOUT)
-    assert not barred.may_exist
+    denied_connections.search(TIMEOUT)
+    assert not denied_connections.may_exist
 
 
 def test_connections_that_are_too_many_to_read_have_to_expire(listed, monkeypatch):
     monkeypatch.setattr(connections, "MAX_READING_TIME", 0)
-    barred = connections.DeniedConnections({at_port(80): DENYING}, client_sets([], EVERYBODY.values()))
+    denied_connections = connections.DeniedConnections(
+        {at_port(80): DENYING}, client_sets([], EVERYBODY.values())
+    )
     listed(*[("10.1.0.1", 81)] * 100)
-    barred.search(TIMEOUT)
-    assert barred.may_exist
-    barred.search(0)
-    assert not barred.may_exist
+    denied_connections.search(TIMEOUT)
+    assert denied_connections.may_exist
+    denied_connections.search(0)
+    assert not denied_connections.may_exist
