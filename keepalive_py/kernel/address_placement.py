@@ -20,7 +20,7 @@ import enum
 import errno
 import os
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KeepaliveError
@@ -78,6 +78,14 @@ class Reading:
         return self.added.get(address, frozenset()) | self.others.get(address, frozenset())
 
 
+class _Addresses(NamedTuple):
+    """The addresses that matter for a move, each with the names of the interfaces that have it."""
+
+    ours: dict[Address, frozenset[str]]  # added or adopted
+    foreign: dict[Address, frozenset[str]]  # of other programs, on our interfaces
+    ifindexes: dict[str, int]
+
+
 class AddressPlacement(Generic[P]):
     """Moves addresses between interfaces.
 
@@ -133,7 +141,10 @@ class AddressPlacement(Generic[P]):
         steps = []
         for address, names in ours.items():
             if address.version == 6 and name in names:
-                steps += [Step(address, name, False, self.mark), Step(address, name, True, self.mark)]
+                steps += [
+                    Step(address, name, add=False, mark=self.mark),
+                    Step(address, name, add=True, mark=self.mark),
+                ]
         self._send(steps, index, Outcome())  # `place` repeats and reports an addition that has failed
 
     def restore_interfaces(self) -> list[str]:
@@ -155,7 +166,7 @@ class AddressPlacement(Generic[P]):
         For an address on several interfaces, the first position in `interfaces` counts. The position is None
         if the address is on none of them.
         """
-        ours, _, _ = self._read()
+        ours = self._read().ours
         return {address: self._position(names) for address, names in ours.items()}
 
     def place(self, wanted: Mapping[Address, P], *, repair: bool = True) -> Outcome:
@@ -164,9 +175,27 @@ class AddressPlacement(Generic[P]):
         Without `repair`, addresses that another program moved stay where they are until their position
         changes. Raises KernelError, OSError.
         """
-        ours, foreign, index = self._read()
+        present = self._read()
+        ours, _, index = present
         outcome = Outcome()
         adopted = self.ownership.adopted | self.reading.adopted
+        steps = self._plan(wanted, present, outcome, repair=repair)
+        outcome.refused += [f"{step}: there is no such interface" for step in steps if step.name not in index]
+        steps = [step for step in steps if step.name in index]
+        if steps:
+            self._run(steps, index, outcome)
+            ours = self._read().ours
+        still_adopted = [(address, name) for address, name in adopted if address in wanted or address in ours]
+        self._remember(lambda: self.ownership.replace_all(self.reading.added, still_adopted), outcome)
+        self.last = dict(wanted)
+        self._announce(ours, outcome)
+        return outcome
+
+    def _plan(
+        self, wanted: Mapping[Address, P], present: _Addresses, outcome: Outcome, *, repair: bool
+    ) -> list[Step]:
+        """Return the additions and removals that are needed, and sort the addresses into `outcome`."""
+        ours, foreign, _ = present
         steps: list[Step] = []
         for address in [*wanted, *(address for address in ours if address not in wanted)]:
             position = wanted.get(address)
@@ -178,34 +207,26 @@ class AddressPlacement(Generic[P]):
             if current == (frozenset() if name is None else frozenset((name,))):
                 continue
             # If the wanted position is the same as last time, another program has caused the difference.
-            if not repair and position is not None and self.last.get(address) == position:
+            is_foreign_change = position is not None and self.last.get(address) == position
+            if is_foreign_change and not repair:
                 outcome.left.append(address)
             else:
                 steps += _steps(address, current, name, self.mark)
                 outcome.moved.append(address)
-                if position is not None and self.last.get(address) == position:
+                if is_foreign_change:
                     outcome.repaired.append(address)
-        outcome.refused += [f"{step}: there is no such interface" for step in steps if step.name not in index]
-        steps = [step for step in steps if step.name in index]
-        if steps:
-            self._run(steps, index, outcome)
-            ours, _, _ = self._read()
-        still_adopted = [(address, name) for address, name in adopted if address in wanted or address in ours]
-        self._remember(lambda: self.ownership.replace_all(self.reading.added, still_adopted), outcome)
-        self.last = dict(wanted)
-        self._announce(ours, outcome)
-        return outcome
+        return steps
 
     def give_back(self, addresses: Collection[Address]) -> None:
         """Return adopted addresses to the interfaces that they came from, as the host's own. Raises
         KeepaliveError, OSError."""
-        _, _, index = self._read()
+        index = self._read().ifindexes
         origins = {(address, name) for address, name in self.ownership.adopted if address in addresses}
         steps = []
         for address, origin in origins:
             steps += _steps(address, self.reading.added.get(address, ()), None, self.mark)
             if origin in index:
-                steps.append(Step(address, origin, True, UNMARKED))
+                steps.append(Step(address, origin, add=True, mark=UNMARKED))
         outcome = Outcome()
         self._send(steps, index, outcome)
         if outcome.refused:
@@ -285,8 +306,7 @@ class AddressPlacement(Generic[P]):
                 return position
         return None
 
-    def _read(self) -> tuple[dict[Address, frozenset[str]], dict[Address, frozenset[str]], dict[str, int]]:
-        """Return our addresses, foreign addresses on our interfaces, and the index of each interface."""
+    def _read(self) -> _Addresses:
         self._links = self.kernel.links()
         index = {name: link.ifindex for name, link in self._links.items()}
         names = {number: name for name, number in index.items()}
@@ -309,7 +329,7 @@ class AddressPlacement(Generic[P]):
             elif is_host and name in managed:
                 _note(foreign, address, name)
         self.reading = reading
-        return ours, foreign, index
+        return _Addresses(ours, foreign, index)
 
     def _is_ours(self, entry: InterfaceAddress, name: str, managed: frozenset[str]) -> bool:
         recorded = self.ownership.owns(entry.address, name)
@@ -339,7 +359,7 @@ def _note(interfaces: dict[Address, frozenset[str]], address: Address, name: str
 
 
 def _steps(address: Address, current: Iterable[str], name: str | None, mark: wire.Mark) -> list[Step]:
-    steps = [Step(address, old, False, mark) for old in sorted(current) if old != name]
+    steps = [Step(address, old, add=False, mark=mark) for old in sorted(current) if old != name]
     if name is not None and name not in current:
-        steps.append(Step(address, name, True, mark))
+        steps.append(Step(address, name, add=True, mark=mark))
     return steps

@@ -64,6 +64,8 @@ NO_ROUTE: Final = (
 )  # fmt: skip
 DEFAULT_RULES: Final = {Family.INET: 3, Family.INET6: 2}  # how many routing rules the kernel itself creates
 
+Reply = tuple[tuple[int, ...], netlink.Attributes]  # the fields of a message's fixed header, and the rest
+
 
 class Link(NamedTuple):
     """A network interface. `has_arp`: it is an Ethernet interface that resolves neighbours."""
@@ -189,9 +191,7 @@ class Host:
             self._routes[address, arrival] = self._look_up(address, arrival)
         return self._routes[address, arrival]
 
-    def _get_route(
-        self, address: Address, more: bytes, flags: int = 0
-    ) -> tuple[tuple[int, ...], netlink.Attributes]:
+    def _get_route(self, address: Address, more: bytes, flags: int = 0) -> Reply:
         """Ask the kernel for one route. `more` has the encoded attributes of an `Arrival`, or is empty."""
         length = address.max_prefixlen
         head = ROUTE.pack(family_of(address), length, length if more else 0, *[0] * 5, flags)
@@ -239,12 +239,10 @@ class Host:
             if family in tuple(Family) and state & NUD_INCOMPLETE
         }
 
-    def _dump(self, kind: int, head: struct.Struct) -> Iterator[tuple[tuple[int, ...], netlink.Attributes]]:
+    def _dump(self, kind: int, head: struct.Struct) -> Iterator[Reply]:
         return self._ask(kind, netlink.NLM_F_DUMP, head, bytes(head.size))
 
-    def _ask(
-        self, kind: int, flags: int, head: struct.Struct, body: bytes
-    ) -> Iterator[tuple[tuple[int, ...], netlink.Attributes]]:
+    def _ask(self, kind: int, flags: int, head: struct.Struct, body: bytes) -> Iterator[Reply]:
         sequence = self._socket.reserve(1)
         length = netlink.HEADER.size + len(body)
         self._socket.send(

@@ -20,6 +20,8 @@ from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 MAX_MESSAGES: Final = 200  # in one iteration of the event loop; decoding them takes less than a millisecond
 LINK_MESSAGES: Final = (wire.RTM_NEWLINK, wire.RTM_DELLINK)
 ADDRESS_MESSAGES: Final = (wire.RTM_NEWADDR, wire.RTM_DELADDR)
+# None cannot be this sentinel, because it stands for lost notifications.
+_NO_MORE_MESSAGES: Final = Message(0, 0, 0, memoryview(b""))
 
 # The key of an address on a link: index of the link, packed address and prefix length. These hash ten times
 # faster than an `Address`.
@@ -122,8 +124,8 @@ class InterfaceTable:
         changes = Changes()
         is_current = True
         for _ in range(MAX_MESSAGES):
-            message = next(self._messages, self._END)
-            if message is self._END:
+            message = next(self._messages, _NO_MORE_MESSAGES)
+            if message is _NO_MORE_MESSAGES:
                 self._messages = self._socket.notifications()
                 break
             if message is None:
@@ -136,21 +138,19 @@ class InterfaceTable:
                 self._next_read.cancel()
             self._next_read = asyncio.get_running_loop().call_soon(self.read_changes)
         if changes.overflowed:
-            # Notifications were lost, so read the whole table again. Discard the queued ones first: they are
-            # older than that reading. All links count as changed, both those before it and those after it.
-            self._socket.drain()
-            self._messages = self._socket.notifications()
-            changes.has_link_events = True
-            changes.links |= self.links.keys()
-            self._read_all()
-            changes.links |= self.links.keys()
+            self._recover_from_overflow(self._socket, changes)
         if changes.links or changes.deleted:
             self.on_change(changes)
         return is_current
 
-    # A sentinel for the end of `_messages`. None cannot serve, because there it stands for lost
-    # notifications.
-    _END: Final = Message(0, 0, 0, memoryview(b""))
+    def _recover_from_overflow(self, channel: NetlinkSocket, changes: Changes) -> None:
+        """Read the whole table again. All links count as changed, both the former and the present ones."""
+        channel.drain()  # the queued notifications are older than the new reading
+        self._messages = channel.notifications()
+        changes.has_link_events = True
+        changes.links |= self.links.keys()
+        self._read_all()
+        changes.links |= self.links.keys()
 
     def _read_all(self) -> None:
         self.links = {}

@@ -41,7 +41,8 @@ class _Kernel:
 
 def forget_absence() -> None:
     """Ask the kernel again at the next use, in case the module was installed."""
-    _Kernel.has_nftables = _Kernel.has_nftables or None  # False becomes unknown, and True stays
+    if _Kernel.has_nftables is False:
+        _Kernel.has_nftables = None
 
 
 def _note_absence() -> FeatureMissing:
@@ -139,7 +140,8 @@ class NfTables:
                 break
         if failed:
             raise self._kernel_error("change the nf_tables table", failed)
-        self.transactions += commit
+        if commit:
+            self.transactions += 1
 
     @property
     def max_transaction(self) -> int:

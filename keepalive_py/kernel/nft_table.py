@@ -22,6 +22,7 @@ import errno
 import itertools
 import math
 from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -35,6 +36,16 @@ from keepalive_py.kernel_resources import PRIVATE, Hook
 
 # For an unknown expression, hook or family, and before Linux 4.1 for our registers.
 UNSUPPORTED = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ERANGE)
+# Substitutes for the kernel's handle of a table. They match no real handle, so the table gets replaced.
+NOT_ADOPTED: Final = 0  # `keep` has refused the table of an earlier process
+VANISHED: Final = -1  # we have created the table, but found no handle afterwards
+
+
+class _Refusal(NamedTuple):
+    """Content that this kernel does not support."""
+
+    content: Objects
+    error: RulesUnsupported
 
 
 @dataclass(slots=True)
@@ -100,14 +111,11 @@ class NamedTable(NfTables):
         self._wanted = Objects()
         # The count of foreign changes when the table was last known to be as wanted. None: it must be read.
         self._compared: ChangeCount | None = None
-        # The kernel's handle of the table that we have written or adopted. Special values:
-        # - None: we have neither written nor read the table.
-        # - 0: `keep` has refused to adopt the existing table. It matches no handle, so the table is replaced.
-        # - -1: we have created the table, but found no handle afterwards, as when it was removed at once.
+        # The kernel's handle of the table that we have written or adopted, or None before that.
         self._handle: int | None = None
         self._is_replacing = False  # set by `replacement`, for the next `transact`
         self._can_own = True  # until the kernel has refused TABLE_OWNER
-        self._unsupported: tuple[Objects, RulesUnsupported] | None = None  # refused content, and the error
+        self._unsupported: _Refusal | None = None
         self._was_flushed = False  # another program has removed or replaced the table, at any time
 
     def exists(self) -> bool:
@@ -182,7 +190,7 @@ class NamedTable(NfTables):
                 ) from None
             raise
         if is_replacing and commit:
-            self._handle = self.read_handle() or -1
+            self._handle = self.read_handle() or VANISHED
 
     def apply(self, old: Objects | None, new: Objects) -> None:
         """Change the `old` objects into the `new` ones. If `old` is None, replace the whole table.
@@ -215,7 +223,7 @@ class NamedTable(NfTables):
         self._wanted = wanted
         self._compared = None
         if not adopts and self._handle is None and self.exists():
-            self._handle = 0
+            self._handle = NOT_ADOPTED
         if wanted.chains:
             self.repair()
         else:
@@ -246,10 +254,8 @@ class NamedTable(NfTables):
         unsupported, that error is raised again without another attempt.
         """
         wanted = self._wanted
-        if self._unsupported is not None:
-            refused, refusal = self._unsupported
-            if refused is wanted:
-                raise refusal.with_traceback(None)
+        if self._unsupported is not None and self._unsupported.content is wanted:
+            raise self._unsupported.error.with_traceback(None)
         if not wanted.chains:
             return False
         changes = self.foreign_changes()
@@ -259,7 +265,7 @@ class NamedTable(NfTables):
         try:
             self.apply(self.reusable(self.listing(), wanted), wanted)
         except RulesUnsupported as error:
-            self._unsupported = wanted, error
+            self._unsupported = _Refusal(wanted, error)
             raise
         self._compared = changes
         return self.transactions > before
@@ -270,13 +276,11 @@ class NamedTable(NfTables):
         The table is reused only if it differs from `wanted` in nothing but elements.
         """
         is_whole = listing.has(replace(wanted, elements={})) and listing.chains.keys() == wanted.chains.keys()
-        if (
-            is_whole
-            and not listing.is_loaded
-            and (not wanted.flowtables or self._flowtables() == wanted.flowtables)
-        ):
-            return replace(wanted, elements=listing.sets)
-        return None
+        if not is_whole or listing.is_loaded:
+            return None
+        if wanted.flowtables and self._flowtables() != wanted.flowtables:
+            return None
+        return replace(wanted, elements=listing.sets)
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
         """Read the table. Sets whose names begin with one of `without_elements` are returned as empty."""
@@ -287,8 +291,12 @@ class NamedTable(NfTables):
             listing.is_active = not number_in(table, "flags") & ~objects.TABLE_OWNER
             listing.is_loaded = self._handle not in (None, handle)
             self._handle = handle
-        if not listing.is_active:
-            return listing
+        if listing.is_active:
+            self._read_chains(listing)
+            self._read_sets(listing, without_elements)
+        return listing
+
+    def _read_chains(self, listing: Listing) -> None:
         for chain in self.describe(nft.GET_CHAIN, nft.CHAIN):
             name = text_of(chain["name"])
             listing.chains[name] = []
@@ -296,6 +304,8 @@ class NamedTable(NfTables):
             listing.is_active &= chain.get("policy") != nft.DROP.to_bytes(4)
         for rule in self.describe(nft.GET_RULE, nft.RULE):
             listing.chains.setdefault(text_of(rule["chain"]), []).append(objects.decode_comment(rule))
+
+    def _read_sets(self, listing: Listing, without_elements: tuple[str, ...]) -> None:
         set_flags: dict[str, int] = {}
         for declaration in self.describe(nft.GET_SET, nft.SET):
             flags = number_in(declaration, "flags")
@@ -307,7 +317,6 @@ class NamedTable(NfTables):
             name = stored_name.removesuffix(PRIVATE)
             is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
             listing.sets[name] = {} if is_skipped else self.elements(name)
-        return listing
 
     def _adopt_suffix(self, sets: Iterable[str]) -> None:
         self.codec.suffix = PRIVATE if any(name.endswith(PRIVATE) for name in sets) else ""

@@ -106,6 +106,13 @@ class SysctlManager:
         self.originals = {name: present[name] for name in differing if present[name]} | self.originals
         if self.originals != before:
             self._save()
+        self._write_differing(differing, wanted)
+        for name in sorted(set(differing).intersection(foreign, self._in_force)):
+            log.frequent_event(f"{dotted(name)} was changed to {foreign[name]}; set to {wanted[name]} again")
+        self._restore([name for name in reversed(self.originals) if name not in wanted])
+        return self._refusals(wanted)
+
+    def _write_differing(self, differing: list[str], wanted: Mapping[str, str]) -> None:
         self.errors = {}
         # Writing `conf/default/X` can also change X of interfaces, so those are checked again. No other
         # setting is: if one differs by now, the host has just changed it, and the next repair must save that
@@ -114,9 +121,8 @@ class SysctlManager:
             if read(name) != wanted[name]:
                 self._try(name, wanted[name])
         self._in_force = {name: value for name, value in wanted.items() if name not in self.errors}
-        for name in sorted(set(differing).intersection(foreign, self._in_force)):
-            log.frequent_event(f"{dotted(name)} was changed to {foreign[name]}; set to {wanted[name]} again")
-        self._restore([name for name in reversed(self.originals) if name not in wanted])
+
+    def _refusals(self, wanted: Mapping[str, str]) -> list[Problem]:
         values = {**self.originals, **wanted}
         # FileNotFoundError is no problem: the interface is gone, or the kernel has no use for the setting.
         return [

@@ -15,7 +15,7 @@ import resource
 import struct
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple, TypedDict
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -74,9 +74,22 @@ class LoadedPrograms:
             bpf_map.close()
 
 
+class _CompiledProgram(TypedDict):
+    code: str  # base64
+    maps: list[tuple[int, str]]  # the index of each instruction that loads a map, and the map's name
+
+
+class _CompiledFile(TypedDict):
+    """The entry of one source file in programs.json."""
+
+    license: str
+    maps: dict[str, list[int]]  # type, key size, value size, maximum number of entries, flags
+    programs: dict[str, _CompiledProgram]
+
+
 @functools.cache
-def compiled() -> dict[str, Any]:
-    content: dict[str, Any] = json.loads(FILE.read_text())
+def compiled() -> dict[str, _CompiledFile]:
+    content: dict[str, _CompiledFile] = json.loads(FILE.read_text())
     return content
 
 
@@ -100,7 +113,6 @@ def load(
     try:
         for name, numbers in content["maps"].items():
             old = (existing or {}).get(name)
-            # `numbers` is: type, key size, value size, maximum number of entries, flags.
             fits = old is not None and old.shape == tuple(numbers[:3])
             maps[name] = old if old is not None and fits else syscall.create_map(name, *numbers)
         for name, program in content["programs"].items():

@@ -23,6 +23,13 @@ ATTACH_MULTI: Final = 2  # BPF_F_ALLOW_MULTI: attach beside the programs of othe
 MAX_PROGRAMS: Final = 64  # the most that a control group can have of one attach type
 MAX_MAPS: Final = 64  # the most that one program can use
 VERIFIER_LOG_BYTES: Final = 1 << 24
+ATTRIBUTES_BYTES: Final = 128  # room for the fields of `union bpf_attr` that are used here
+QUERY_COUNT_OFFSET: Final = 24  # of `query.prog_cnt` in it
+# Offsets in struct bpf_prog_info, which is read up to the end of its name.
+INFO_TAG: Final = 8
+INFO_MAP_COUNT: Final = 52
+INFO_MAP_IDS: Final = 56
+INFO_NAME: Final = slice(64, 80)
 
 
 class Command(enum.IntEnum):
@@ -44,7 +51,9 @@ class Command(enum.IntEnum):
 def bpf(command: Command, attributes: bytes | ctypes.Array[ctypes.c_char]) -> int:
     """Execute a command. To read fields that the kernel writes back, pass a ctypes buffer as `attributes`."""
     buffer = (
-        attributes if isinstance(attributes, ctypes.Array) else ctypes.create_string_buffer(attributes, 128)
+        attributes
+        if isinstance(attributes, ctypes.Array)
+        else ctypes.create_string_buffer(attributes, ATTRIBUTES_BYTES)
     )
     return syscall("bpf", int(command), buffer, len(buffer))
 
@@ -178,10 +187,11 @@ def attached(cgroup: int, attach_type: int) -> tuple[int, ...]:
     """Return the ids of the programs that are attached to a control group."""
     ids = (ctypes.c_uint32 * MAX_PROGRAMS)()
     request = ctypes.create_string_buffer(
-        struct.pack("IIIIQI", cgroup, attach_type, 0, 0, ctypes.addressof(ids), MAX_PROGRAMS), 128
+        struct.pack("IIIIQI", cgroup, attach_type, 0, 0, ctypes.addressof(ids), MAX_PROGRAMS),
+        ATTRIBUTES_BYTES,
     )
     bpf(Command.QUERY, request)
-    (count,) = struct.unpack_from("I", request, 24)
+    (count,) = struct.unpack_from("I", request, QUERY_COUNT_OFFSET)
     return tuple(ids[:count])
 
 
@@ -193,13 +203,13 @@ def program_by_id(number: int) -> int:
 def program_info(descriptor: int) -> tuple[str, str, tuple[int, ...]]:
     """Return name, tag (a digest of the code) and the ids of the maps."""
     ids = (ctypes.c_uint32 * MAX_MAPS)()
-    info = ctypes.create_string_buffer(80)  # struct bpf_prog_info, up to its name
-    struct.pack_into("IQ", info, 52, MAX_MAPS, 0)  # nr_map_ids
-    struct.pack_into("Q", info, 56, ctypes.addressof(ids))  # map_ids
+    info = ctypes.create_string_buffer(INFO_NAME.stop)
+    struct.pack_into("IQ", info, INFO_MAP_COUNT, MAX_MAPS, 0)
+    struct.pack_into("Q", info, INFO_MAP_IDS, ctypes.addressof(ids))
     bpf(Command.INFO, struct.pack("IIQ", descriptor, len(info), ctypes.addressof(info)))
-    (tag,) = struct.unpack_from("8s", info, 8)
-    (count,) = struct.unpack_from("I", info, 52)
-    name = info.raw[64:80]
+    (tag,) = struct.unpack_from("8s", info, INFO_TAG)
+    (count,) = struct.unpack_from("I", info, INFO_MAP_COUNT)
+    name = info.raw[INFO_NAME]
     return name.rstrip(b"\0").decode(), tag.hex(), tuple(ids[:count])
 
 

@@ -212,8 +212,11 @@ def encode_key(key: ServiceKey) -> bytes:
     address = key.endpoint.address.packed
     port = htons(key.endpoint.port)
     return _ADDRESS_KEY.pack(
-        48, SERVICE, 6, SVC_AF, key.family, 6, SVC_PROTOCOL, key.protocol,
-        20, SVC_ADDR, address, 6, SVC_PORT, port,
+        48, SERVICE,
+        6, SVC_AF, key.family,
+        6, SVC_PROTOCOL, key.protocol,
+        20, SVC_ADDR, address,
+        6, SVC_PORT, port,
     )  # fmt: skip
 
 
@@ -309,10 +312,14 @@ def encode_destination(destination: Destination, flavour: Flavour = MAINLINE) ->
         tunnel = b"" if destination.tunnel == _PLAIN else _tunnel(destination.tunnel, flavour)
         method = flavour.forwarding[destination.forwarding]
         fixed = _DESTINATION.pack(
-            72 + len(tunnel), DEST, 20, DEST_ADDR, address.packed, 6, DEST_PORT, port,
+            72 + len(tunnel), DEST,
+            20, DEST_ADDR, address.packed,
+            6, DEST_PORT, port,
             6, DEST_FAMILY, _FAMILIES[address.version],
-            8, DEST_FORWARDING, method, 8, DEST_WEIGHT, destination.weight,
-            8, DEST_UPPER, destination.u_threshold, 8, DEST_LOWER, destination.l_threshold,
+            8, DEST_FORWARDING, method,
+            8, DEST_WEIGHT, destination.weight,
+            8, DEST_UPPER, destination.u_threshold,
+            8, DEST_LOWER, destination.l_threshold,
         )  # fmt: skip
     except KeyError:
         raise Inexpressible(
@@ -327,7 +334,8 @@ def _tunnel(tunnel: Tunnel, flavour: Flavour) -> bytes:
     if not flavour.tunnels:
         raise Inexpressible(f"{flavour.name} kernels have no tunnel types")
     return _TUNNEL.pack(
-        5, DEST_TUNNEL_TYPE, tunnel.type, 6, DEST_TUNNEL_PORT, htons(tunnel.port),
+        5, DEST_TUNNEL_TYPE, tunnel.type,
+        6, DEST_TUNNEL_PORT, htons(tunnel.port),
         6, DEST_TUNNEL_FLAGS, tunnel.checksum,
     )  # fmt: skip
 
@@ -336,7 +344,9 @@ def encode_endpoint(endpoint: Endpoint) -> bytes:
     """Encode the identity of a destination for DEL_DEST; it follows the key of its service."""
     address = endpoint.address
     return _ENDPOINT.pack(
-        40, DEST, 20, DEST_ADDR, address.packed, 6, DEST_PORT, htons(endpoint.port),
+        40, DEST,
+        20, DEST_ADDR, address.packed,
+        6, DEST_PORT, htons(endpoint.port),
         6, DEST_FAMILY, _FAMILIES[address.version],
     )  # fmt: skip
 

@@ -39,6 +39,11 @@ CTRL_ATTR_FAMILY_NAME: Final = 2
 CTRL_ATTR_OPS: Final = 6
 CTRL_ATTR_OP_ID: Final = 1
 
+# Opcodes of classic BPF. An instruction is: opcode, jump if true, jump if false, constant.
+BPF_LOAD_WORD: Final = 0x20
+BPF_JUMP_IF_EQUAL: Final = 0x15
+BPF_RETURN: Final = 0x06
+
 _ORDER: Final = sys.byteorder
 
 Attributes = dict[int, memoryview]
@@ -107,10 +112,10 @@ def filter_out_ports(ports: Sequence[int]) -> list[tuple[int, int, int, int]]:
     # The port in the header is in the host's byte order, but BPF loads words as big endian.
     loaded = [int.from_bytes(port.to_bytes(4, _ORDER), "big") for port in ports]
     return [
-        (0x20, 0, 0, HEADER.size - 4),  # ld [k]
-        *((0x15, len(ports) - index, 0, port) for index, port in enumerate(loaded)),  # jeq k, drop
-        (0x06, 0, 0, 0xFFFFFFFF),  # pass
-        (0x06, 0, 0, 0),  # drop
+        (BPF_LOAD_WORD, 0, 0, HEADER.size - 4),  # the port
+        *((BPF_JUMP_IF_EQUAL, len(ports) - index, 0, port) for index, port in enumerate(loaded)),  # to "drop"
+        (BPF_RETURN, 0, 0, 0xFFFFFFFF),  # pass
+        (BPF_RETURN, 0, 0, 0),  # drop
     ]
 
 

@@ -7,7 +7,7 @@ them. A typical step loads a `Field` into the register, and the next one uses it
 
 The registers are used as nft(8) uses them, so that it can list the rules and load that listing again. That
 matters because a host may save its whole ruleset, including our tables. "What was loaded" below means the
-content of REGISTER. Plain numbers are constants of the kernel, such as NFT_META_MARK for the key of `meta`.
+content of REGISTER.
 
 Standard: linux/netfilter/nf_tables.h.
 """
@@ -58,6 +58,43 @@ SYN = 0x02
 RST = 0x04
 ACK = 0x10
 OBJECT_TIMEOUTS: Final = 7  # NFT_OBJECT_CT_TIMEOUT
+NFT_REJECT_TCP_RST: Final = 1
+NFT_REJECT_ICMPX_UNREACH: Final = 2
+NFT_LOOKUP_F_INV: Final = 1
+NFT_QUEUE_FLAG_BYPASS: Final = 1
+NFT_PAYLOAD_CSUM_INET: Final = 1
+
+
+class _Meta:
+    """Values of enum nft_meta_keys."""
+
+    PRIORITY = 2
+    MARK = 3
+    IIF = 4
+    OIF = 5
+    IIFNAME = 6
+    OIFNAME = 7
+    NFTRACE = 12
+    NFPROTO = 15
+    L4PROTO = 16
+
+
+class _Ct:
+    """Values of enum nft_ct_keys."""
+
+    STATE = 0
+    DIRECTION = 1
+    STATUS = 2
+    MARK = 3
+    PROTO_SRC = 11
+    PROTO_DST = 12
+    LABELS = 13
+    ZONE = 17
+    EVENTMASK = 18
+    SRC_IP = 19
+    DST_IP = 20
+    SRC_IP6 = 21
+    DST_IP6 = 22
 
 
 class Field(NamedTuple):
@@ -97,45 +134,45 @@ def _addresses(ipv4: int, ipv6: int, direction: int | None = None) -> dict[Famil
     return fields
 
 
-SOURCE = _addresses(12, 8)
-DESTINATION = _addresses(16, 24)
-SOURCE_PORT = payload(TRANSPORT_HEADER, 0, 2, TYPE_PORT)
-DESTINATION_PORT = payload(TRANSPORT_HEADER, 2, 2, TYPE_PORT)
+SOURCE = _addresses(ipv4=12, ipv6=8)
+DESTINATION = _addresses(ipv4=16, ipv6=24)
+SOURCE_PORT = payload(TRANSPORT_HEADER, offset=0, length=2, kind=TYPE_PORT)
+DESTINATION_PORT = payload(TRANSPORT_HEADER, offset=2, length=2, kind=TYPE_PORT)
 ENDS: Final = {
     family: (SOURCE[family], SOURCE_PORT, DESTINATION[family], DESTINATION_PORT) for family in Family
 }
-SEQUENCE = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER)
-TCP_FLAGS = payload(TRANSPORT_HEADER, 13, 1)
-ACKNOWLEDGEMENT: Final = payload(TRANSPORT_HEADER, 8, 4)
-MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
-PRIORITY: Final = _keyed("meta", 2)
-INPUT_INTERFACE = _keyed("meta", 4, kind=TYPE_INTERFACE)
-OUTPUT_INTERFACE = _keyed("meta", 5, kind=TYPE_INTERFACE)
+SEQUENCE = payload(TRANSPORT_HEADER, offset=4, length=4, kind=TYPE_INTEGER)
+TCP_FLAGS = payload(TRANSPORT_HEADER, offset=13, length=1)
+ACKNOWLEDGEMENT: Final = payload(TRANSPORT_HEADER, offset=8, length=4)
+MARK: Final = _keyed("meta", _Meta.MARK, kind=TYPE_MARK)
+PRIORITY: Final = _keyed("meta", _Meta.PRIORITY)
+INPUT_INTERFACE = _keyed("meta", _Meta.IIF, kind=TYPE_INTERFACE)
+OUTPUT_INTERFACE = _keyed("meta", _Meta.OIF, kind=TYPE_INTERFACE)
 # Rules match interfaces by these names instead of by index. nft(8) lists an index as a name too, but cannot
 # load that listing while the interface does not exist, as at a boot.
-INPUT_NAME = _keyed("meta", 6, 16, TYPE_INTERFACE_NAME)
-OUTPUT_NAME = _keyed("meta", 7, 16, TYPE_INTERFACE_NAME)
-IS_TRACED = _keyed("meta", 12, 1)
-FAMILY = _keyed("meta", 15, 1)
-PROTOCOL = _keyed("meta", 16, 1)
+INPUT_NAME = _keyed("meta", _Meta.IIFNAME, length=16, kind=TYPE_INTERFACE_NAME)
+OUTPUT_NAME = _keyed("meta", _Meta.OIFNAME, length=16, kind=TYPE_INTERFACE_NAME)
+IS_TRACED = _keyed("meta", _Meta.NFTRACE, length=1)
+FAMILY = _keyed("meta", _Meta.NFPROTO, length=1)
+PROTOCOL = _keyed("meta", _Meta.L4PROTO, length=1)
 NEXT_HOP: Final = {
     family: _keyed("rt", key, nft.LENGTH[family], TYPE_ADDRESS[family])
     for family, key in ((Family.INET, 1), (Family.INET6, 2))
 }
 # Fields of the connection's conntrack entry. They are the same in whichever direction the packet goes.
-VIRTUAL = _addresses(20, 22, ORIGINAL)
-SERVER = _addresses(19, 21, REPLY)
-CLIENT = _addresses(19, 21, ORIGINAL)
-CLIENT_PORT = _tracked(11, ORIGINAL, 2, TYPE_PORT)
-VIRTUAL_PORT = _tracked(12, ORIGINAL, 2, TYPE_PORT)
-SERVER_PORT = _tracked(11, REPLY, 2, TYPE_PORT)
-DIRECTION: Final = _keyed("ct", 1, 1, TYPE_DIRECTION)
-STATE = _keyed("ct", 0)
-STATUS = _keyed("ct", 2)
-CONNECTION_MARK = _keyed("ct", 3)
-ZONE = _keyed("ct", 17)
-EVENTS = _keyed("ct", 18)
-LABELS: Final = _keyed("ct", 13, 16)
+VIRTUAL = _addresses(_Ct.DST_IP, _Ct.DST_IP6, ORIGINAL)
+SERVER = _addresses(_Ct.SRC_IP, _Ct.SRC_IP6, REPLY)
+CLIENT = _addresses(_Ct.SRC_IP, _Ct.SRC_IP6, ORIGINAL)
+CLIENT_PORT = _tracked(_Ct.PROTO_SRC, ORIGINAL, 2, TYPE_PORT)
+VIRTUAL_PORT = _tracked(_Ct.PROTO_DST, ORIGINAL, 2, TYPE_PORT)
+SERVER_PORT = _tracked(_Ct.PROTO_SRC, REPLY, 2, TYPE_PORT)
+DIRECTION: Final = _keyed("ct", _Ct.DIRECTION, length=1, kind=TYPE_DIRECTION)
+STATE = _keyed("ct", _Ct.STATE)
+STATUS = _keyed("ct", _Ct.STATUS)
+CONNECTION_MARK = _keyed("ct", _Ct.MARK)
+ZONE = _keyed("ct", _Ct.ZONE)
+EVENTS = _keyed("ct", _Ct.EVENTMASK)
+LABELS: Final = _keyed("ct", _Ct.LABELS, length=16)
 
 
 def verdict_data(code: int, chain: str | None = None) -> Nested:
@@ -145,8 +182,8 @@ def verdict_data(code: int, chain: str | None = None) -> Nested:
 DROP = expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(nft.DROP))
 ACCEPT = expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(nft.ACCEPT))
 RETURN = expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(nft.RETURN))
-RESET: Final = expression("reject", type=1)
-PORT_UNREACHABLE: Final = expression("reject", type=2, icmp_code=b"\1")
+RESET: Final = expression("reject", type=NFT_REJECT_TCP_RST)
+PORT_UNREACHABLE: Final = expression("reject", type=NFT_REJECT_ICMPX_UNREACH, icmp_code=b"\1")
 NOTRACK: Final = expression("notrack")
 COUNT: Final = expression("counter")
 
@@ -238,7 +275,7 @@ def is_in(name: str) -> bytes:
 
 
 def is_not_in(name: str) -> bytes:
-    return expression("lookup", set=name, sreg=REGISTER, flags=1)
+    return expression("lookup", set=name, sreg=REGISTER, flags=NFT_LOOKUP_F_INV)
 
 
 def look_up(name: str, register: int = REGISTER) -> bytes:
@@ -322,7 +359,7 @@ def offload_to(flowtable: str) -> bytes:
 
 def queue_to(number: int) -> bytes:
     """Hand the packet to the program that reads this queue. If no program does, the packet is accepted."""
-    return expression("queue", num=number.to_bytes(2), flags=(1).to_bytes(2))
+    return expression("queue", num=number.to_bytes(2), flags=NFT_QUEUE_FLAG_BYPASS.to_bytes(2))
 
 
 def log_to(group: int) -> bytes:
@@ -355,13 +392,13 @@ def _write_payload(field: Field, **checksum: Value) -> bytes:
 def write_source(family: Family) -> bytes:
     """Write what was loaded into the source address."""
     # With `csum_flags`, the kernel finds the checksum of the transport header, and knows that UDP's may be 0.
-    of_header = {"csum_type": 1, "csum_offset": 10} if family is Family.INET else {}
+    of_header = {"csum_type": NFT_PAYLOAD_CSUM_INET, "csum_offset": 10} if family is Family.INET else {}
     return _write_payload(SOURCE[family], **of_header, csum_flags=1)
 
 
 def set_source(family: Family, protocol: Protocol) -> bytes:
     """Give a packet of TCP or UDP the address and port that the client has connected to."""
-    of_tcp = {"csum_type": 1, "csum_offset": 16} if protocol is Protocol.TCP else {}
+    of_tcp = {"csum_type": NFT_PAYLOAD_CSUM_INET, "csum_offset": 16} if protocol is Protocol.TCP else {}
     address = load(VIRTUAL[family]) + write_source(family)
     return address + load(VIRTUAL_PORT) + _write_payload(SOURCE_PORT, **of_tcp, csum_flags=not of_tcp)
 
@@ -370,7 +407,7 @@ def toggle_tcp_flags(flags: int) -> bytes:
     """Invert these flags, and leave the checksum as it is."""
     # Two bytes are written: the flags, and the first byte of the window, unchanged. nft(8) could not load its
     # own listing of a write to the flags alone, and newer kernels refuse a write to the byte before them.
-    word = payload(TRANSPORT_HEADER, 13, 2)
+    word = payload(TRANSPORT_HEADER, offset=13, length=2)
     return load(word) + mask(b"\xff\xff", bytes([flags, 0])) + _write_payload(word)
 
 

@@ -14,7 +14,7 @@ counts the packet if the element exists, so a single rule can count and accept i
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import cache, lru_cache
 from ipaddress import ip_address
 from typing import Final
@@ -34,8 +34,14 @@ IS_REQUEST: Final = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINA
 class Kind:
     """A kind of service: those of one family that a packet selects in the same way.
 
-    That is by firewall mark (no `protocol`), by address and port, or by address alone. `in_packet` and
-    `in_connection` are the fields of such a service's key, before and after the destination is translated.
+    | selected by | `protocol` | `with_port` | example of `name` |
+    |---|---|---|---|
+    | firewall mark | None | False | `mark4` |
+    | address and port | set | True | `tcp4` |
+    | address alone | set | False | `udp6_any` |
+
+    `in_packet` and `in_connection` are the fields of a service's key, before and after the destination is
+    translated.
     """
 
     def __init__(self, family: Family, protocol: Protocol | None, with_port: bool) -> None:
@@ -147,20 +153,21 @@ def frame(used: frozenset[Kind], renews: bool = False, *, has_shortcuts: bool = 
         "count_postrouting": Chain((*count_shortcuts, count), Hooks.COUNT),
         "count_input": Chain((from_outside + count,), Hooks.COUNT_IN),
     }
-    for name, rules_of in (
-        ("balance", _balance),
-        ("opened", _opened),
-        ("count", _renew if renews else _count),
-    ):
-        rules: list[bytes] = []
-        for kind in kinds:
-            for protocol in kind.protocols:
-                rules += [rule.only(kind.family, protocol) + rest for rest in rules_of(kind, protocol)]
-        chains[name] = Chain(tuple(rules))
+    chains["balance"] = _chain_for(kinds, _balance)
+    chains["opened"] = _chain_for(kinds, _opened)
+    chains["count"] = _chain_for(kinds, _renew if renews else _count)
     sets: dict[str, Set] = {}
     for kind in kinds:
         sets.update(_sets(kind))
     return Objects(chains, sets)
+
+
+def _chain_for(kinds: list[Kind], rules_of: Callable[[Kind, Protocol], Iterator[bytes]]) -> Chain:
+    rules: list[bytes] = []
+    for kind in kinds:
+        for protocol in kind.protocols:
+            rules += [rule.only(kind.family, protocol) + rest for rest in rules_of(kind, protocol)]
+    return Chain(tuple(rules))
 
 
 def _count_if_known(key: tuple[Field, ...], counters: str) -> bytes:

@@ -49,16 +49,26 @@ SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next
 # padding. That is the name, the header of the nest with its data, and the header of the byte count.
 COUNTER_HEAD: Final = b"counter\0" + ATTRIBUTE.pack(28, 2) + ATTRIBUTE.pack(12, 1)
 COUNTER: Final = struct.Struct(">16xQ4xQ")
-# nft(8)'s own numbers for kinds of expressions. TYPEOF has for each field that number and its arguments,
-# which for `payload` (7) are the header and the field in it.
+# nft(8)'s own numbers for kinds of expressions, and for headers.
 VERDICT = 1
+PAYLOAD = 7
 CONCATENATION = 13
+NUMGEN = 23
+HEADER_TCP = 8
+HEADER_TRANSPORT = 11
+HEADER_IP = 12
+HEADER_IP6 = 13
+# The expression of each field, with its arguments. Those of PAYLOAD are a header and the field's index in it.
 TYPEOF: Final[dict[Field, tuple[int, ...]]] = {
-    SLOT: (23, 0, 2, 0), rule.SEQUENCE: (7, 8, 3), rule.SOURCE_PORT: (7, 11, 1),
-    rule.DESTINATION_PORT: (7, 11, 2), rule.SOURCE[Family.INET]: (7, 12, 11),
-    rule.DESTINATION[Family.INET]: (7, 12, 12), rule.SOURCE[Family.INET6]: (7, 13, 8),
-    rule.DESTINATION[Family.INET6]: (7, 13, 9),
-}  # fmt: skip
+    SLOT: (NUMGEN, 0, 2, 0),
+    rule.SEQUENCE: (PAYLOAD, HEADER_TCP, 3),
+    rule.SOURCE_PORT: (PAYLOAD, HEADER_TRANSPORT, 1),
+    rule.DESTINATION_PORT: (PAYLOAD, HEADER_TRANSPORT, 2),
+    rule.SOURCE[Family.INET]: (PAYLOAD, HEADER_IP, 11),
+    rule.DESTINATION[Family.INET]: (PAYLOAD, HEADER_IP, 12),
+    rule.SOURCE[Family.INET6]: (PAYLOAD, HEADER_IP6, 8),
+    rule.DESTINATION[Family.INET6]: (PAYLOAD, HEADER_IP6, 9),
+}
 
 # The content of an element, apart from its key: (data, comment). The data is the value of a map (bytes), the
 # chain to jump to in a verdict map (str), or b"" in a plain set.
@@ -165,6 +175,12 @@ class TableCodec:
                 elements, added[name] = _without_common(elements, added[name])
             yield from self.delete_elements(name, elements)
         yield from self._ranges(nft.DELETE_ELEMENT, old, new)
+        yield from self._deletions(old, new)
+        yield from self._additions(old, new, added)
+        yield from self._ranges(nft.NEW_ELEMENT, new, old)
+
+    def _deletions(self, old: Objects, new: Objects) -> Iterator[bytes]:
+        """Delete the rules of changed chains, and then the objects that `new` lacks."""
         for name, chain in old.chains.items():
             if new.chains.get(name) != chain:
                 yield self._message(nft.DELETE_RULE, nft.RULE(chain=name), NLM_F_ACK)
@@ -176,8 +192,6 @@ class TableCodec:
             yield self._message(
                 nft.DELETE_OBJECT, nft.OBJECT(name=name, type=rule.OBJECT_TIMEOUTS), NLM_F_ACK
             )
-        yield from self._additions(old, new, added)
-        yield from self._ranges(nft.NEW_ELEMENT, new, old)
 
     def _additions(self, old: Objects, new: Objects, added: dict[str, Elements]) -> Iterator[bytes]:
         later = dict(added)
@@ -333,7 +347,10 @@ def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -
 
 @lru_cache(maxsize=1024)
 def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
-    """Return the encoded bytes of an element before and after its key, whose length is a multiple of four."""
+    """Return the encoded bytes of an element before and after its key, whose length is a multiple of four.
+
+    | header: list item | header: key | header: value | KEY | attributes: data, flags or comment |
+    """
     value, comment = content
     if isinstance(value, bytes) and any(value) and not comment and not len(value) % 4:
         # Plain values of one length differ only in their last bytes, so reuse the frame of a zero value.
@@ -369,18 +386,6 @@ def _encode_set(definition: Set) -> bytes:
         size=capacity or (size if flags & SET_DYNAMIC else None),
         concat=list_of(lengths) if flags & SET_CONCATENATION else None,
     )
-    user_data = b"".join(
-        _user_data(kind, 1)  # tells nft(8) that the key or value is in the host's byte order
-        for kind, fields in ((KEY_ORDER, key), (VALUE_ORDER, value))
-        if len(fields) == 1 and fields[0].name in ("meta", "numgen")
-    )
-    # nft(8) has no name for the integer type, so it must list such a set with `typeof`.
-    if key[-1].type == TYPE_INTEGER and not flags & SET_ANONYMOUS:
-        user_data += _user_data(KEY_TYPEOF, _typeof(key))
-        if value:
-            user_data += _user_data(VALUE_TYPEOF, _typeof(value))
-        if has_verdicts:
-            user_data += _user_data(VALUE_TYPEOF, _user_data(0, VERDICT), _user_data(1))
     return nft.SET(  # None leaves an attribute out
         flags=flags | (SET_MAP if value or has_verdicts else 0),
         key_type=_type_of(key),
@@ -390,9 +395,28 @@ def _encode_set(definition: Set) -> bytes:
         data_len=value[0].length if len(value) == 1 else length_of(value) or None,
         desc=description or None,
         gc_interval=round(sweep_interval * 1000) or None,
-        userdata=user_data or None,
+        userdata=_listing_hints(definition) or None,
         expr=nft.EXPRESSION(name="counter") if has_counters else None,
     )
+
+
+def _listing_hints(definition: Set) -> bytes:
+    """Return the user data that nft(8) needs to list a set. The kernel only stores it."""
+    key = definition.key
+    value = definition.value
+    user_data = b"".join(
+        _user_data(kind, 1)  # tells nft(8) that the key or value is in the host's byte order
+        for kind, fields in ((KEY_ORDER, key), (VALUE_ORDER, value))
+        if len(fields) == 1 and fields[0].name in ("meta", "numgen")
+    )
+    # nft(8) has no name for the integer type, so it must list such a set with `typeof`.
+    if key[-1].type == TYPE_INTEGER and not definition.flags & SET_ANONYMOUS:
+        user_data += _user_data(KEY_TYPEOF, _typeof(key))
+        if value:
+            user_data += _user_data(VALUE_TYPEOF, _typeof(value))
+        if definition.has_verdicts:
+            user_data += _user_data(VALUE_TYPEOF, _user_data(0, VERDICT), _user_data(1))
+    return user_data
 
 
 def _type_of(fields: tuple[Field, ...]) -> int:
@@ -403,7 +427,7 @@ def _type_of(fields: tuple[Field, ...]) -> int:
 def _raw_payload(field: Field) -> tuple[int, ...]:
     """Return nft(8)'s numbers, as in TYPEOF, for a field that it lists in raw form, such as `@nh,288,32`."""
     base, offset, length = (value for _, value in field.arguments if isinstance(value, int))
-    return 7, 0, 0, base + 1, 8 * offset, 8 * length
+    return PAYLOAD, 0, 0, base + 1, 8 * offset, 8 * length
 
 
 def _typeof(fields: tuple[Field, ...]) -> bytes:

@@ -18,6 +18,12 @@ from keepalive_py.kernel.codecs.nftables import DATA, VERDICT, Fields, number_in
 
 FAMILY_NAMES: Final = {1: "inet", 2: "ip", 3: "arp", 5: "netdev", 7: "bridge", 10: "ip6"}
 XT_NAT_STATES: Final = 0xC0
+XT_CT_NOTRACK: Final = 1
+XT_MULTIPORT_SOURCE: Final = 0
+XT_MULTIPORT_EITHER: Final = 2
+XT_ADDRTYPE_INVERT_DEST: Final = 2
+XT_CONNTRACK_STATE: Final = 1
+XT_CONNTRACK_FLAGS_OFFSET: Final = 146
 
 
 class Change(enum.Enum):
@@ -115,8 +121,7 @@ def change_of(rule: Rule) -> Change | None:
         if name == "nat":
             return Change.DNAT if number_in(fields, "type") else Change.SNAT
         is_zone = "sreg" in fields and is_about(ours.ZONE, name, fields)
-        # The lowest bit in the flags of the target CT is XT_CT_NOTRACK.
-        if is_zone or (target == "CT" and int.from_bytes(fields["info"][:2], sys.byteorder) & 1):
+        if is_zone or (target == "CT" and int.from_bytes(fields["info"][:2], sys.byteorder) & XT_CT_NOTRACK):
             return Change.NOTRACK
         if name == "payload" and "sreg" in fields:  # with a source register it writes
             return Change.REWRITE
@@ -184,29 +189,52 @@ def decode_match(fields: Fields) -> list[Test] | None:
         return []
     if name in ("tcp", "udp"):
         return _decode_ports(info, is_tcp=name == "tcp")
-    if (name, revision) == ("multiport", 1):  # struct xt_multiport_v1
-        direction, count = info[:2]
-        if direction < 2:  # 0: source, 1: destination, 2: either
-            ports = struct.unpack_from("=15H", info, 2)
-            begins_range = info[32:47]  # 1 for a port that forms a range with the next
-            ranges = [(ports[index], ports[index + begins_range[index]]) for index in range(count)]
-            return [Test("target_port" if direction else "source_port", ranges, is_inverted=bool(info[47]))]
+    if (name, revision) == ("multiport", 1):
+        return _decode_multiport(info)
     if (name, revision) == ("addrtype", 1):
-        source, target, flags = struct.unpack_from("=HHI", info)
-        # Only a test of the destination's type is understood. The flag 2 negates it. "Has one of these bits"
-        # is expressed as "the masked value is not 0", so the plain test is the inverted one.
-        if not source and not flags & ~2:
-            return [Test("target_type", [(0, 0)], not flags, target)]
-    # A test without ranges never passes. That is right for `rt`: a client's packet has no routing header.
-    if name == "rt":
-        return [Test("family", [], False)]
+        return _decode_address_type(info)
+    if name == "rt":  # a client's packet has no routing header
+        return [_never_passes("family")]
     if name == "conntrack" and revision >= 2:
-        # match_flags, invert_flags and state_mask of struct xt_conntrack_mtinfo2.
-        matched, inverted, states = struct.unpack_from("=3H", info, 146)
-        # Only a test of the state alone is understood. As above, it is expressed as "not 0 after the mask".
-        if matched & 0xFFF == 1 and not states & XT_NAT_STATES:
-            return [Test("state", [(0, 0)], not inverted & 1, states)]
+        return _decode_conntrack_state(info)
     return None
+
+
+def _never_passes(subject: str) -> Test:
+    return Test(subject, ranges=[], is_inverted=False)
+
+
+def _has_any_bit(subject: str, bits: int, *, is_negated: bool) -> Test:
+    """Return the test for one of these bits, in the form "the masked value is not 0"."""
+    return Test(subject, ranges=[(0, 0)], is_inverted=not is_negated, mask=bits)
+
+
+def _decode_multiport(info: bytes) -> list[Test] | None:
+    """Decode struct xt_multiport_v1, unless it matches ports in either direction."""
+    direction, count = info[:2]
+    if direction >= XT_MULTIPORT_EITHER:
+        return None
+    ports = struct.unpack_from("=15H", info, 2)
+    begins_range = info[32:47]  # 1 for a port that forms a range with the next
+    ranges = [(ports[index], ports[index + begins_range[index]]) for index in range(count)]
+    subject = "source_port" if direction == XT_MULTIPORT_SOURCE else "target_port"
+    return [Test(subject, ranges, is_inverted=bool(info[47]))]
+
+
+def _decode_address_type(info: bytes) -> list[Test] | None:
+    """Decode struct xt_addrtype_info_v1, if it tests only the destination."""
+    source_types, target_types, flags = struct.unpack_from("=HHI", info)
+    if source_types or flags & ~XT_ADDRTYPE_INVERT_DEST:
+        return None
+    return [_has_any_bit("target_type", target_types, is_negated=bool(flags))]
+
+
+def _decode_conntrack_state(info: bytes) -> list[Test] | None:
+    """Decode struct xt_conntrack_mtinfo2, if it tests only the state, and not for NAT."""
+    match_flags, invert_flags, states = struct.unpack_from("=3H", info, XT_CONNTRACK_FLAGS_OFFSET)
+    if match_flags & 0xFFF != XT_CONNTRACK_STATE or states & XT_NAT_STATES:
+        return None
+    return [_has_any_bit("state", states, is_negated=bool(invert_flags & XT_CONNTRACK_STATE))]
 
 
 def _decode_ports(info: bytes, *, is_tcp: bool) -> list[Test]:
@@ -221,5 +249,5 @@ def _decode_ports(info: bytes, *, is_tcp: bool) -> list[Test]:
         option, flag_mask, flags = info[8:11]
         tests.append(Test("tcp_flags", [(flags, flags)], bool(inverted & 4), flag_mask))
         if option:
-            tests.append(Test("tcp_option", [], False))
+            tests.append(_never_passes("tcp_option"))
     return tests

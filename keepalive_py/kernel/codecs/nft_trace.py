@@ -71,6 +71,9 @@ FINS_PER_SECOND: Final = 200
 ERRORS_PER_SECOND: Final = 200
 # The protocol of ICMP, and the type and code that ask for smaller packets.
 TOO_BIG: Final = {Family.INET: (1, 3, 4), Family.INET6: (58, 2, 0)}
+SOURCE_FIELDS: Final = {family: (rule.SOURCE[family], rule.SOURCE_PORT) for family in Family}
+TARGET_FIELDS: Final = {family: (rule.DESTINATION[family], rule.DESTINATION_PORT) for family in Family}
+START_TRACING: Final = rule.store(rule.IS_TRACED, b"\1")
 
 
 # ---------------------------------------------------------------- rules
@@ -102,7 +105,7 @@ def tracing(
     for family in families:
         follow += _follow(family)
     table.chains["follow"] = Chain(tuple(follow))
-    table.chains["errors"] = Chain((rule.within_rate(ERRORS_PER_SECOND) + rule.store(rule.IS_TRACED, b"\1"),))
+    table.chains["errors"] = Chain((rule.within_rate(ERRORS_PER_SECOND) + START_TRACING,))
     for family in families:
         _add_sampling(table, family)
     return table
@@ -130,8 +133,8 @@ def _add_hook_chains(
 def _add_sampling(table: Objects, family: Family) -> None:
     """Add the sets of the traced clients, and the chains that trace a sample of their packets."""
     digit = nft.DIGIT[family]
-    source = rule.ENDS[family][:2]  # address and port
-    target = rule.ENDS[family][2:]
+    source = SOURCE_FIELDS[family]
+    target = TARGET_FIELDS[family]
     for name in ("translated", "requests", "answers"):
         table.sets[name + digit] = Set(source, flags=SET_DYNAMIC, size=2 * MAX_CONNECTIONS)
     table.sets[f"clients{digit}"] = Set(source, flags=SET_DYNAMIC, size=MAX_CONNECTIONS)
@@ -139,7 +142,7 @@ def _add_sampling(table: Objects, family: Family) -> None:
     table.chains[f"translated{digit}"] = Chain((note,))
     for name, end in ((f"requests{digit}", source), (f"answers{digit}", target)):
         excess = rule.load(*end) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
-        sample = (rule.only(family) + excess + rule.ACCEPT, rule.store(rule.IS_TRACED, b"\1"))
+        sample = (rule.only(family) + excess + rule.ACCEPT, START_TRACING)
         table.chains[name] = Chain((_trace_fin(family), *sample) if end is source else sample)
 
 
@@ -149,7 +152,7 @@ def _skip_noted(family: Family) -> bytes:
     A SYN passes two hooks and may be retransmitted, but its connection must count only once for the rate
     limit.
     """
-    is_noted = rule.load(*rule.ENDS[family][:2]) + rule.is_in(f"clients{nft.DIGIT[family]}")
+    is_noted = rule.load(*SOURCE_FIELDS[family]) + rule.is_in(f"clients{nft.DIGIT[family]}")
     return rule.only(family) + is_noted + rule.RETURN
 
 
@@ -179,8 +182,8 @@ def _select(key: ServiceKey, client: Address | None) -> Iterator[bytes]:
 
 def _follow(family: Family) -> Iterator[bytes]:
     digit = nft.DIGIT[family]
-    source = rule.ENDS[family][:2]
-    target = rule.ENDS[family][2:]
+    source = SOURCE_FIELDS[family]
+    target = TARGET_FIELDS[family]
     for end, known, chain in (
         (source, "clients", "requests"),
         (target, "clients", "answers"),
@@ -201,7 +204,7 @@ def _trace_fin(family: Family) -> bytes:
     answer came after a large upload and was not traced.
     """
     is_fin = rule.only(family, Protocol.TCP) + rule.tcp_flags(rule.FIN, rule.FIN)
-    return is_fin + rule.within_rate(FINS_PER_SECOND) + rule.store(rule.IS_TRACED, b"\1") + rule.RETURN
+    return is_fin + rule.within_rate(FINS_PER_SECOND) + START_TRACING + rule.RETURN
 
 
 def _note_source(family: Family, protocol: Protocol) -> bytes:
@@ -277,9 +280,10 @@ def decode(payload: memoryview) -> Event:
 
 
 def _header(network: bytes, transport: bytes) -> Header | None:
-    if len(network) >= 20 and network[0] >> 4 == 4:
+    version = network[0] >> 4 if network else 0
+    if len(network) >= 20 and version == 4:
         length, hops, protocol, source, target = struct.unpack_from(">2xH4xBB2x4s4s", network)
-    elif len(network) >= 40 and network[0] >> 4 == 6:
+    elif len(network) >= 40 and version == 6:
         length, protocol, hops, source, target = struct.unpack_from(">4xHBB16s16s", network)
     else:
         return None
@@ -289,7 +293,9 @@ def _header(network: bytes, transport: bytes) -> Header | None:
     if protocol != Protocol.TCP or len(transport) < 14:
         return Header(protocol, *ends, hops, length)
     sequence, acknowledged, offset, flags = struct.unpack_from(">4xIIBB", transport)
-    headers = 4 * (offset >> 4) + (4 * (network[0] & 15) if network[0] >> 4 == 4 else 0)
+    tcp_header = 4 * (offset >> 4)
+    ip_header = 4 * (network[0] & 15) if version == 4 else 0  # the length of IPv6 excludes its header
+    headers = ip_header + tcp_header
     return Header(protocol, *ends, hops, length, flags, sequence, acknowledged, max(length - headers, 0))
 
 
