@@ -30,6 +30,7 @@ from keepalive_py.lab.acceptance_network import (
     PORT,
     SERVERS,
     VIP,
+    Reply,
     ask,
 )
 from keepalive_py.lab.acceptance_node import PATIENCE, Node, Subject, Weights, extra_ports, virtual_server
@@ -95,7 +96,7 @@ class Acceptance:
         is_dpvs = self.node.dataplane == DPVS
         total = DPVS_REQUESTS if is_dpvs else REQUESTS
         tolerance = DPVS_TOLERANCE if is_dpvs else 0
-        answers = Counter(self.network.request()[0] for _ in range(total))
+        answers = Counter(self.network.request().server for _ in range(total))
         shares = ":".join(str(answers[server]) for server in SERVERS)
         text = f"{shares} connections for the weights {':'.join(map(str, weights))}"
         for server, weight in zip(SERVERS, weights, strict=True):
@@ -108,16 +109,14 @@ class Acceptance:
     def open_connections(self) -> Iterator[None]:
         """Keep a connection to each real server open, and fail if one does not survive the block."""
         with contextlib.ExitStack() as stack:
-            # Each connection with its first answer: the server, and the address and port that the server
-            # sees.
-            held: dict[socket.socket, tuple[str, str, int]] = {}
-            while {server for server, _, _ in held.values()} != set(SERVERS):
+            held: dict[socket.socket, Reply] = {}
+            while {reply.server for reply in held.values()} != set(SERVERS):
                 require(len(held) < REQUESTS, f"{REQUESTS} connections did not reach every server")
                 connection = stack.enter_context(self.network.connect())
                 held[connection] = ask(connection)
             yield
             for connection, answer in held.items():
-                require(ask(connection) == answer, f"an open connection to {answer[0]} has moved")
+                require(ask(connection) == answer, f"an open connection to {answer.server} has moved")
 
     def problems(self) -> list[str]:
         """Return the daemon's critical problems. Warnings may be about the host, such as the size of its
@@ -139,7 +138,7 @@ class Acceptance:
         self.daemon.start_and_wait()
         self.node.wait_weights(FIRST_WEIGHTS)
         self.wait_healthy()
-        peer = self.network.request()[1]
+        peer = self.network.request().peer
         # A server sees a local address, or the client's own if it has a toa module.
         require(peer in (*LOCAL, CLIENT), f"a real server is called by {peer}, which is no local address")
         return f"from an empty table; {VIP} is announced, and a real server is called by {peer}"
@@ -191,7 +190,7 @@ class Acceptance:
         if self.node.dataplane == DPVS:
             raise LeftOut("the agent of DPVS lists no connections")
         with self.network.connect() as connection:
-            server, _, _ = ask(connection)
+            server = ask(connection).server
             client = f"{CLIENT}:{connection.getsockname()[1]}"
             listed = self.node.ctl("sessions", "--client", client, "--state", "ESTABLISHED", "--json")
         rows = json.loads(listed)
@@ -225,8 +224,10 @@ class Acceptance:
         try:
             for _ in range(sum(WEIGHTS)):
                 with self.network.connect() as connection:
-                    seen = ask(connection)[1:]
-                    require(seen == connection.getsockname(), f"with {name}, a server is called by {seen[0]}")
+                    _, peer, port = ask(connection)
+                    require(
+                        (peer, port) == connection.getsockname(), f"with {name}, a server is called by {peer}"
+                    )
         finally:
             self.node.ctl("toa", "unload", name, state)
         return f"the servers see {CLIENT} with {name}"

@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.errors import KeepaliveError
@@ -83,13 +83,21 @@ class _DatagramAnswer(asyncio.DatagramProtocol):
         self._transport.sendto(f"{server} {peer[0]} {peer[1]}".encode(), peer)
 
 
-def ask(connection: socket.socket) -> tuple[str, str, int]:
-    """Return the real server, and the address and port that it sees. Raises OSError, LabError."""
+class Reply(NamedTuple):
+    """The real server that has answered, and the source of the connection as it sees it."""
+
+    server: str
+    peer: str
+    peer_port: int
+
+
+def ask(connection: socket.socket) -> Reply:
+    """Send a message, and return the reply. Raises OSError, LabError."""
     connection.sendall(b"?")
     words = connection.recv(100).decode(errors="replace").split()
     if len(words) != 3 or not words[2].isdigit():
         raise LabError(f"a connection gave {words} instead of the answer of a real server")
-    return words[0], words[1], int(words[2])
+    return Reply(words[0], words[1], int(words[2]))
 
 
 def _delete(host: Host, name: str) -> None:
@@ -218,7 +226,7 @@ class Network:
         flow.connect((UDP_VIP, port))
         return flow
 
-    def request(self, port: int = PORT, address: str = VIP, source: str = "") -> tuple[str, str, int]:
+    def request(self, port: int = PORT, address: str = VIP, source: str = "") -> Reply:
         """Ask on a new connection."""
         with self.connect(port, address, source) as connection:
             return ask(connection)

@@ -37,7 +37,7 @@ def require(condition: object, otherwise: str) -> None:
 def answerer(connection: socket.socket) -> str:
     """Return the server of an open connection, or ENDED. Raises TimeoutError if it hangs."""
     try:
-        return ask(connection)[0]
+        return ask(connection).server
     except (ConnectionError, LabError):
         return ENDED
 
@@ -102,7 +102,7 @@ class Promises:
 
     def new_connections(self) -> set[str]:
         """Return the servers that answer new connections."""
-        return {self.network.request(OWN_PORT)[0] for _ in range(SAMPLE)}
+        return {self.network.request(OWN_PORT).server for _ in range(SAMPLE)}
 
     def require_serving(self, servers: Sequence[str]) -> None:
         self.wait_serving(servers)
@@ -122,7 +122,7 @@ class Promises:
         """
         for _ in range(10 * SAMPLE):
             connection = self._sockets.enter_context(self.network.connect(OWN_PORT))
-            reached = ask(connection)[0]
+            reached = ask(connection).server
             if server in ("", reached):
                 return connection, reached
         raise LabError(f"no connection reaches {server}")
@@ -264,7 +264,7 @@ class Promises:
                 head + virtual_server(OWN_PORT, EVEN, "FNAT", f"{QUICK_CHECKS}\n{PERSISTENT}\n{line}")
             )
             self.wait_serving(SERVERS)
-            server = self.network.request(OWN_PORT)[0]
+            server = self.network.request(OWN_PORT).server
             self.network.stop_servers([server])
             self.require_moved(server)
             self.network.start_servers([server])
@@ -317,7 +317,7 @@ class Promises:
             self.require_serving(SERVERS)
             return "refused; with --confirm the service goes on"
         self.node.daemon.reload_and_wait()
-        peers = {self.network.request(OWN_PORT)[1] for _ in range(SAMPLE)}
+        peers = {self.network.request(OWN_PORT).peer for _ in range(SAMPLE)}
         require(LOCAL[1] not in peers, f"new connections still come from {LOCAL[1]}")
         return "new connections do not use a removed local address"
 
@@ -328,7 +328,7 @@ class Promises:
             self.require_refusal(["reload"], "is not of the virtual server's family")
             return "refused"
         self.reload(service)
-        answers = [self.network.request(PORT, VIP6) for _ in range(SAMPLE)]
+        answers = [tuple(self.network.request(PORT, VIP6)) for _ in range(SAMPLE)]
         require({server for server, _, _ in answers} == set(SERVERS), f"IPv6 clients get {answers}")
         return f"clients of {VIP6} reach all IPv4 servers"
 
@@ -340,6 +340,6 @@ def _all_but(server: str) -> list[str]:
 def _udp_answerer(flow: socket.socket) -> str:
     """Return "" for a datagram that is lost, as the first may be when its flow moves."""
     try:
-        return ask(flow)[0]
+        return ask(flow).server
     except (TimeoutError, ConnectionError):
         return ""

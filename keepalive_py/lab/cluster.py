@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.announcer.component import block_of
 from keepalive_py.announcer.render import Switch, render
@@ -110,20 +110,31 @@ virtual_server {vip} {port} {{
 }}
 """
 
-# Lines for the field `forwarding` of SERVICE. SERVICES completes them: "6" selects the group `local6`, and a
-# method follows `lb_kind`. Each service is (address, protocol, port, forwarding).
+# Lines for the field `forwarding` of SERVICE.
 FULLNAT: Final = "lb_algo rr\n    lb_kind FNAT\n    laddr_group_name local"
-HASHING: Final = "lb_algo mh\n    mh-port\n    mh-fallback\n    inhibit_on_failure\n    lb_kind"
+FULLNAT6: Final = "lb_algo rr\n    lb_kind FNAT\n    laddr_group_name local6"
+HASHING: Final = "lb_algo mh\n    mh-port\n    mh-fallback\n    inhibit_on_failure"
+DR: Final = f"{HASHING}\n    lb_kind DR"
+TUN: Final = f"{HASHING}\n    lb_kind TUN"
+
+
+class Service(NamedTuple):
+    vip: str
+    protocol: str
+    port: int
+    forwarding: str
+
+
 SERVICES: Final = (
-    (VIP, "TCP", 80, FULLNAT),
-    (VIP, "TCP", ECHO_PORT, FULLNAT),
-    (VIP, "UDP", ECHO_PORT, FULLNAT),
-    (VIP6, "TCP", ECHO_PORT, f"{FULLNAT}6"),
-    (VIP6, "UDP", ECHO_PORT, f"{FULLNAT}6"),
-    (DR_VIP, "TCP", ECHO_PORT, f"{HASHING} DR"),
-    (DR_VIP, "UDP", ECHO_PORT, f"{HASHING} DR"),
-    (TUN_VIP, "TCP", ECHO_PORT, f"{HASHING} TUN"),
-    (TUN_VIP, "UDP", ECHO_PORT, f"{HASHING} TUN"),
+    Service(VIP, "TCP", 80, FULLNAT),
+    Service(VIP, "TCP", ECHO_PORT, FULLNAT),
+    Service(VIP, "UDP", ECHO_PORT, FULLNAT),
+    Service(VIP6, "TCP", ECHO_PORT, FULLNAT6),
+    Service(VIP6, "UDP", ECHO_PORT, FULLNAT6),
+    Service(DR_VIP, "TCP", ECHO_PORT, DR),
+    Service(DR_VIP, "UDP", ECHO_PORT, DR),
+    Service(TUN_VIP, "TCP", ECHO_PORT, TUN),
+    Service(TUN_VIP, "UDP", ECHO_PORT, TUN),
 )
 
 MakeDaemon = Callable[[Namespace, Path], KeepalivePy]
@@ -150,7 +161,7 @@ class Cluster:
         nodes: int = 2,
         bfd: int = 300,
         make: MakeDaemon = DEFAULT_DAEMON,
-        services: Sequence[tuple[str, str, int, str]] = SERVICES,
+        services: Sequence[Service] = SERVICES,
     ) -> None:
         self.services = services
         raise_descriptor_limit(log.event)  # both ends of all connections are in this process

@@ -13,7 +13,7 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.snmp.tree import Column, Setter, Tree, Undo
@@ -56,12 +56,21 @@ class Subtree:
         return self._tree
 
 
+class _Change(NamedTuple):
+    """A validated variable of a SET."""
+
+    setter: Setter
+    row: Any
+    new: int
+    old: int
+
+
 class Requests:
     """The handler of one session's requests. It keeps the changes of a SET between its steps."""
 
     def __init__(self, subtrees: Sequence[Subtree]) -> None:
         self.subtrees = sorted(subtrees, key=lambda subtree: subtree.root)
-        self._changes: list[tuple[Setter, Any, int, int]] = []  # with the row, the new and the old value
+        self._changes: list[_Change] = []
         self._undos: list[Undo] = []  # of the changes that are committed
         self._time_slice = TimeSlice()
 
@@ -165,5 +174,5 @@ class Requests:
             return Error.NO_CREATION
         if wanted.value not in column.setter.allowed(row):
             return Error.WRONG_VALUE
-        self._changes.append((column.setter, row, wanted.value, old))
+        self._changes.append(_Change(column.setter, row, wanted.value, old))
         return Error.NONE

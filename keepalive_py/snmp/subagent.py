@@ -52,6 +52,13 @@ class Subagent:
 
     Its `Condition` runs `_serve`, and runs it again with a back-off when the session fails. Traps wait while
     a session is being opened, but are dropped if there is no master agent.
+
+    | state | `_session` | `_writer` | a trap is |
+    |---|---|---|---|
+    | connecting | 0 | None | queued, and sent if this attempt succeeds |
+    | backing off | 0 | None | dropped at the next attempt |
+    | open | the master's ID | set | sent |
+    | closing | the master's ID | None | not sent |
     """
 
     def __init__(self, socket: str, subtrees: Sequence[Subtree]) -> None:

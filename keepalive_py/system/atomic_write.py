@@ -308,19 +308,20 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
         # `names` is the stack of the names still to resolve, and `directory` the directory reached so far.
         # The last name is inspected only if a link there has to be followed.
         while len(names) > 1 or follow:
-            entry = _open_name(directory, names[-1], is_directory=len(names) > 1)
-            if entry < 0:
+            is_last = len(names) == 1
+            entry = _open_name(directory, names[-1], is_directory=not is_last)
+            if entry is None:
                 break  # the last name does not exist, and the caller may create it
             try:
                 status = os.fstat(entry)
                 if not stat.S_ISLNK(status.st_mode):
-                    if len(names) == 1:
+                    if is_last:
                         break
                     directory, entry = entry, directory  # descend; `finally` closes the parent
                     names.pop()
                     continue
-                # A last name that is a link in /proc is `magic`: its text need not be a path.
-                if len(names) == 1 and os.fstat(directory).st_dev == os.stat("/proc/self").st_dev:
+                # The text of a link in /proc need not be a path.
+                if is_last and _is_in_proc(directory):
                     return directory, names[0], True
                 links += 1
                 if links > MAX_LINKS:
@@ -341,13 +342,17 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
     return directory, names[0], False
 
 
+def _is_in_proc(directory: int) -> bool:
+    return os.fstat(directory).st_dev == os.stat("/proc/self").st_dev
+
+
 def _names(path: str) -> list[str]:
     """Return the components of a path as a stack: the first component is at the end."""
     return [name for name in reversed(path.split("/")) if name not in ("", ".")] or ["."]
 
 
-def _open_name(directory: int, name: str, is_directory: bool) -> int:
-    """Open a name without following it, to inspect it. Return -1 if the last name of a path does not exist.
+def _open_name(directory: int, name: str, is_directory: bool) -> int | None:
+    """Open a name without following it, to inspect it. Return None if the last name of a path is missing.
 
     A directory is tried with O_DIRECTORY first, which makes the kernel mount it if it belongs to autofs(5).
     That fails for a symbolic link, which is then opened without the flag.
@@ -359,4 +364,4 @@ def _open_name(directory: int, name: str, is_directory: bool) -> int:
     try:
         return os.open(name, PATH_FLAGS, dir_fd=directory)
     except FileNotFoundError:
-        return -1
+        return None

@@ -62,6 +62,12 @@ class Condition:
     A `Problem` has a `kind`, a location `where`, a text `what`, and `evidence`. It is logged when it is new;
     a change of the evidence alone is not logged. `set`, `report` without `lasts`, and `clear` need no event
     loop.
+
+    | who makes the attempts | begins with | the next attempt comes by | ends with |
+    |---|---|---|---|
+    | the owner | `set`, `report` | `retry`, `back_off` | `clear`, `forget` |
+    | the condition, until one works | `do` | a timer | a success, `forget` |
+    | the condition, in a task | `keep`, `start` | a delay, `wake` | `pause`, `cancel`, `end` |
     """
 
     def __init__(self) -> None:

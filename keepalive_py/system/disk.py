@@ -8,6 +8,11 @@ waits for a limited time and goes on. A job that takes STALL_TIME is the problem
     content = disk.call(path, read)               # the same, for code that cannot await
     disk.start(path, write, key="status").wait()  # goes on after the wait; the newest waiting write wins
 
+    caller                  thread of the path           watchdog
+    start: queues a job --> takes it, and runs its work  adds STEP to its age, every STEP
+    wait: gives up          (the disk hangs)             at STALL_TIME: reports disk_stalled
+    result: DiskStalled     the work ends                clears the problem
+
 A path has a thread only while it has jobs, or for LINGER_TIME afterwards. Waiting times and the age of jobs
 are counted in short steps instead of being read from a clock. A pause of the whole host is then a single
 step, and is not mistaken for a stalled disk.

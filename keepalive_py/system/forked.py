@@ -21,7 +21,7 @@ import struct
 import sys
 import traceback
 from collections.abc import Callable, Sequence
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from keepalive_py.system import identity, upgrade
 from keepalive_py.system.atomic_write import open_null
@@ -34,7 +34,7 @@ SETTINGS: Final = struct.Struct("II")  # umask, and the length of the namespace'
 LIMITS: Final = (resource.RLIMIT_NOFILE, resource.RLIMIT_CORE)
 NUMBERS: Final = struct.Struct(f"{MAX_DESCRIPTORS}i")  # the numbers of the descriptors in the main process
 
-_waiting: dict[str, tuple[Forked, socket.socket]] = {}  # by module
+_waiting: dict[str, WaitingChild] = {}  # by module
 
 
 class Forked:
@@ -58,6 +58,11 @@ class Forked:
         return self._status
 
 
+class WaitingChild(NamedTuple):
+    process: Forked
+    connection: socket.socket
+
+
 def prepare(module: str, name: str, enter: Callable[[str], None], *, has_stderr: bool) -> None:
     """Fork a process that will run `main` of `module`, in place of starting it with `python -m`.
 
@@ -71,7 +76,7 @@ def prepare(module: str, name: str, enter: Callable[[str], None], *, has_stderr:
             pid = os.fork()
             if pid == 0:
                 _run(theirs, module, name, enter, has_stderr)
-        _waiting[module] = Forked(pid), ours
+        _waiting[module] = WaitingChild(Forked(pid), ours)
 
 
 def confirm(namespace: str) -> None:
@@ -132,14 +137,7 @@ def _run(
         os.environ.update(environment)
         with contextlib.suppress(OSError):
             identity.set_command_line(words or [name])
-        null = open_null()
-        silenced = (0, 1) if has_stderr else (0, 1, 2)
-        for number in silenced:
-            os.dup2(null, number)
-        for number in map(int, os.listdir("/proc/self/fd")):  # such as those of an upgrade
-            if number > 2 and number != connection.fileno():
-                with contextlib.suppress(OSError):
-                    os.close(number)
+        _drop_inherited_descriptors(connection, has_stderr)
         reset_signals(keep=upgrade.IGNORED_SIGNALS)
         if not _follow_settings(connection, enter):
             os._exit(0)
@@ -155,6 +153,17 @@ def _run(
         traceback.print_exc()
     finally:
         os._exit(status)
+
+
+def _drop_inherited_descriptors(connection: socket.socket, has_stderr: bool) -> None:
+    null = open_null()
+    silenced = (0, 1) if has_stderr else (0, 1, 2)
+    for number in silenced:
+        os.dup2(null, number)
+    for number in map(int, os.listdir("/proc/self/fd")):  # such as those of an upgrade
+        if number > 2 and number != connection.fileno():
+            with contextlib.suppress(OSError):
+                os.close(number)
 
 
 def _follow_settings(connection: socket.socket, enter: Callable[[str], None]) -> bool:

@@ -3,6 +3,14 @@
 Handlers write without blocking. Lines that cannot be written at once wait in a bounded backlog until the
 descriptor is writable. Lines beyond the bound are lost and counted, and the count is logged later. A
 regular file cannot be written without blocking, so its backlog is a job of `disk`.
+
+A handler formats a line, and its writer delivers the bytes:
+
+| handler | writer |
+|---|---|
+| `Console` | `Stream`, or `FileWriter` if stderr is a regular file |
+| `LogFile` | `FileWriter` |
+| `Syslog` | `SyslogSocket` |
 """
 
 from __future__ import annotations

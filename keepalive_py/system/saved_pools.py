@@ -32,7 +32,9 @@ class PoolsFormat(Format):
     """The format of the JSON file, which stores its version in an unusual way.
 
     Each field of the file is a pool, and earlier releases fail on a field that is not a list. So the version
-    is stored as the name of an empty pool, `format_version N`, which no real pool can have.
+    is stored as the name of an empty pool, `format_version N`, which no real pool can have:
+
+        {"format_version 2": [], "web": [{"address": "10.0.0.7", "port": 80, "weight": 1}]}
     """
 
     def pop_version(self, value: Json) -> int:

@@ -3,7 +3,7 @@
 The kernel's table stays, and the health of the servers survives if there is a state directory. The process
 keeps its pid, so systemd sees a reload.
 
-The daemon first calls `blocker`, which runs the new program as a child to rehearse its start
+The daemon first calls `find_blocker`, which runs the new program as a child to rehearse its start
 (`cli/start_check.py`). Only if that succeeds does `become` execute it. So a new program that would fail, or
 is installed only in part, never replaces the running one.
 """
@@ -102,7 +102,7 @@ async def find_blocker() -> str:
 def check_handover() -> None:
     """Raise KeepaliveError if this program cannot take over what the running daemon would leave to it.
 
-    The new program calls this in the configuration test that `blocker` runs.
+    The new program calls this in the configuration test that `find_blocker` runs.
     """
     try:
         HANDOVER.decode(os.environ.get(HANDOVER.name, "{}"), dict)

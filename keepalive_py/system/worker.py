@@ -87,7 +87,7 @@ class _Unpickler(pickle.Unpickler):
 
 
 def _get_member(kind: type[enum.Enum], name: str) -> enum.Enum:
-    """Stand in for `getattr`, by which Python 3.11 pickles members of an enumeration."""
+    """Replace `getattr`, by which Python 3.11 pickles members of an enumeration."""
     return kind[name]
 
 
@@ -176,6 +176,11 @@ class WorkerProcess:
 
     The owner calls `start`, and in the end `stop` or `detach`. In between, a worker that ends is restarted
     with a back-off, and `on_start` is called for each new process.
+
+        start -> running -> the channel closes -> `_start_again` reaps it -> `_start_later` waits -> start
+          `-> it cannot be spawned ----------------------------------------^
+
+    The first restart is immediate, and so is one after a process that has lasted for STABLE_TIME.
     """
 
     def __init__(self, title: str, module: str, on_message: OnMessage, on_start: Callable[[], None]) -> None:

@@ -2,6 +2,7 @@
 
 - `inotify`: file events of the kernel (inotify(7)), through ctypes.
 - `sources.path_entries`: the directory entries that a path depends on, including symbolic links.
+- `reading`: one reading of a file, with its creation and the watches of its directories.
 - `watch`: all files of a configuration on an asyncio loop.
 - `component`: the checks that depend on files.
 

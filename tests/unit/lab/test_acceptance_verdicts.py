@@ -7,7 +7,7 @@ import pytest
 from keepalive_py.cli import ctl
 from keepalive_py.cli.takeover import programs
 from keepalive_py.lab.acceptance import Acceptance
-from keepalive_py.lab.acceptance_network import SERVERS
+from keepalive_py.lab.acceptance_network import SERVERS, Reply
 from keepalive_py.lab.waiting import LabError
 
 
@@ -24,7 +24,7 @@ from keepalive_py.lab.waiting import LabError
 def test_connections_must_follow_the_weights(dataplane, shares, is_accepted):
     node = Mock(dataplane=dataplane)
     node.network.request.side_effect = [
-        (server, "", 0) for server, share in zip(SERVERS, shares, strict=True) for _ in range(share)
+        Reply(server, "", 0) for server, share in zip(SERVERS, shares, strict=True) for _ in range(share)
     ]
     text = "{}:{}:{} connections for the weights 1:0:2".format(*shares)
     if is_accepted:

@@ -1,0 +1,162 @@
+"""One reading of a tracked file. Everything here touches the disk, so `watch` runs it as a job of `disk`."""
+
+from __future__ import annotations
+
+import enum
+import errno
+import os
+from collections.abc import Collection
+from typing import Final
+
+from keepalive_py.checkers.file import MAX_LINE_LENGTH, misreading
+from keepalive_py.config.blocks.track_file import TrackFile
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.sources.path_entries import DirectoryEntry, path_entries
+from keepalive_py.system.atomic_write import open_for_writing
+from keepalive_py.track_file.inotify import Inotify
+
+MAX_LOOKUPS: Final = 5  # of a path that changes while it is being resolved
+FILE_MODE: Final = 0o644
+NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
+# File systems whose files change without an event.
+PSEUDO_FILE_SYSTEMS: Final = frozenset(
+    {"bpf", "cgroup", "cgroup2", "configfs", "debugfs", "devpts", "efivarfs"}
+    | {"proc", "pstore", "securityfs", "selinuxfs", "sysfs", "tracefs"}
+)
+
+
+class Creation(enum.Enum):
+    """What is left to do for `init_file`."""
+
+    DONE = enum.auto()
+    CREATE = enum.auto()
+    OVERWRITE = enum.auto()
+    RETRY = enum.auto()  # like CREATE, but it has failed before and is not logged again
+
+
+@dataclass(slots=True)
+class Reading:
+    """The result of one reading of a file, which a thread of `disk` passes to the event loop."""
+
+    entries: frozenset[DirectoryEntry]
+    mounted: frozenset[DirectoryEntry] = frozenset()
+    watches: dict[str, int] = field(default_factory=dict)  # new ones, by directory
+    not_created: str = ""  # why `init_file` has failed
+    content: bytes | None = None  # None: unknown
+    mistake: str = ""  # why the content is no number
+    without_events: str = ""  # why the file has to be polled
+
+
+def read_and_watch(
+    file: TrackFile,
+    creation: Creation,
+    mounted: frozenset[DirectoryEntry] | None,
+    mounts: str,
+    watcher: Inotify | OSError,
+    watched_directories: Collection[str],
+) -> Reading:
+    """Create the file if needed, watch its directories, and read it. This runs in a thread of `disk`.
+
+    The watches are added before the file is read, so that no change is missed.
+    """
+    reading = Reading(frozenset())
+    if creation is not Creation.DONE:
+        reading.not_created = _create(file, overwrite=creation is Creation.OVERWRITE)
+    if mounted is None:
+        kind, is_mounted = _file_system(file.path, mounts)
+        if is_mounted:
+            reading.mounted = frozenset({(os.path.realpath(file.path), "")})
+        if kind in PSEUDO_FILE_SYSTEMS:
+            reading.without_events = f"{file.path} is on {kind}, which reports no changes"
+    else:
+        reading.mounted = mounted
+    # The path may change before its watches exist, so resolve it until two results agree.
+    for _ in range(MAX_LOOKUPS):
+        entries = path_entries(file.path) | reading.mounted
+        if entries == reading.entries:
+            break
+        reading.entries = entries
+        directories = {directory for directory, _ in entries}
+        for directory in directories.difference(watched_directories, reading.watches):
+            _watch_directory(watcher, directory, reading)
+    try:
+        reading.content = _read_start(file.path)
+        reading.mistake = misreading(reading.content)
+    except OSError as error:
+        if error.errno in NO_RESOURCES:  # that says nothing about the file
+            reading.without_events = (
+                reading.without_events or f"{file.path} cannot be read now: {error.strerror}"
+            )
+        else:
+            reading.content = b""
+            reading.mistake = reading.not_created or _why_unread(file, error)
+    return reading
+
+
+def _watch_directory(watcher: Inotify | OSError, directory: str, reading: Reading) -> None:
+    try:
+        if isinstance(watcher, OSError):
+            raise watcher
+        reading.watches[directory] = watcher.add(directory)
+    except OSError as error:
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR) and not reading.without_events:
+            reading.without_events = f"{directory} cannot be watched: {os.strerror(error.errno or 0)}"
+
+
+def _create(file: TrackFile, *, overwrite: bool) -> str:
+    """Do what `init_file` says. Return why that has failed, or ""."""
+    try:
+        if file.init_value is not None:
+            _write(file.path, f"{file.init_value}\n", overwrite=overwrite)
+    except FileExistsError:
+        pass
+    except OSError as error:
+        return f"cannot be created: {os.strerror(error.errno or 0)}"
+    return ""
+
+
+def _why_unread(file: TrackFile, error: OSError) -> str:
+    """Return why a file cannot be read, or "" if it is missing and that is normal.
+
+    It is normal for a file without `init_file` in an existing directory: many such files exist only during
+    maintenance.
+    """
+    may_be_absent = file.init_value is None and os.path.isdir(os.path.dirname(file.path) or ".")
+    return "" if may_be_absent and error.errno == errno.ENOENT else f"cannot be read: {error.strerror}"
+
+
+def _write(path: str, text: str, *, overwrite: bool) -> None:
+    """Create the file, or replace its content. Raise FileExistsError, OSError."""
+    flags = os.O_TRUNC | os.O_NOFOLLOW if overwrite else os.O_EXCL | os.O_NOFOLLOW
+    fd = open_for_writing(path, os.O_CREAT | flags, FILE_MODE)
+    try:
+        os.write(fd, text.encode())
+    finally:
+        os.close(fd)
+
+
+def _read_start(path: str) -> bytes:
+    """Return the first bytes of a file. Raise OSError. O_NONBLOCK: a FIFO must not block."""
+    fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        return os.read(fd, MAX_LINE_LENGTH)
+    except BlockingIOError:
+        return b""
+    finally:
+        os.close(fd)
+
+
+def _file_system(path: str, mounts: str) -> tuple[str, bool]:
+    """Return the type of the file system of a path, or "" if it is unknown, and whether the path is a mount
+    point. See mountinfo in proc(5)."""
+    try:
+        device = os.stat(path).st_dev
+        with open(mounts, encoding="utf-8", errors="replace") as stream:
+            lines = [line.split() for line in stream]
+    except OSError:
+        return "", False
+    number = f"{os.major(device)}:{os.minor(device)}"
+    # The third word is the device, the fifth the mount point, and the type follows the separator "-".
+    kind = next((words[words.index("-") + 1] for words in lines if words[2] == number), "")
+    point = os.path.realpath(path).replace(" ", "\\040")  # as mountinfo escapes a space
+    return kind, any(words[4] == point for words in lines)
