@@ -134,7 +134,7 @@ class AddressPlacement(Generic[P]):
         link = self.kernel.links().get(name) or self.kernel.ensure_dummy(name)
         if not link.up:
             return
-        ours, _, index = self._read()
+        ours, _, ifindexes = self._read()
         self.kernel.set_down(name)
         # Setting the link down has dropped its IPv6 addresses, or with keep_addr_on_down their local routes.
         # Removing and adding each address restores both.
@@ -145,7 +145,7 @@ class AddressPlacement(Generic[P]):
                     Step(address, name, add=False, mark=self.mark),
                     Step(address, name, add=True, mark=self.mark),
                 ]
-        self._send(steps, index, Outcome())  # `place` repeats and reports an addition that has failed
+        self._send(steps, ifindexes, Outcome())  # `place` repeats and reports an addition that has failed
 
     def restore_interfaces(self) -> list[str]:
         """Restore the interfaces that were deleted, set down or set up, and return their names. Raises
@@ -176,17 +176,19 @@ class AddressPlacement(Generic[P]):
         changes. Raises KernelError, OSError.
         """
         present = self._read()
-        ours, _, index = present
+        ours, _, ifindexes = present
         outcome = Outcome()
         adopted = self.ownership.adopted | self.reading.adopted
         steps = self._plan(wanted, present, outcome, repair=repair)
-        outcome.refused += [f"{step}: there is no such interface" for step in steps if step.name not in index]
-        steps = [step for step in steps if step.name in index]
+        outcome.refused += [
+            f"{step}: there is no such interface" for step in steps if step.name not in ifindexes
+        ]
+        steps = [step for step in steps if step.name in ifindexes]
         if steps:
-            self._run(steps, index, outcome)
+            self._run(steps, ifindexes, outcome)
             ours = self._read().ours
         still_adopted = [(address, name) for address, name in adopted if address in wanted or address in ours]
-        self._remember(lambda: self.ownership.replace_all(self.reading.added, still_adopted), outcome)
+        self._save_ownership(lambda: self.ownership.replace_all(self.reading.added, still_adopted), outcome)
         self.last = dict(wanted)
         self._announce(ours, outcome)
         return outcome
@@ -211,7 +213,7 @@ class AddressPlacement(Generic[P]):
             if is_foreign_change and not repair:
                 outcome.left.append(address)
             else:
-                steps += _steps(address, current, name, self.mark)
+                steps += _steps_to_move(address, current, name, self.mark)
                 outcome.moved.append(address)
                 if is_foreign_change:
                     outcome.repaired.append(address)
@@ -220,19 +222,21 @@ class AddressPlacement(Generic[P]):
     def give_back(self, addresses: Collection[Address]) -> None:
         """Return adopted addresses to the interfaces that they came from, as the host's own. Raises
         KeepaliveError, OSError."""
-        index = self._read().ifindexes
+        ifindexes = self._read().ifindexes
         origins = {(address, name) for address, name in self.ownership.adopted if address in addresses}
         steps = []
         for address, origin in origins:
-            steps += _steps(address, self.reading.added.get(address, ()), None, self.mark)
-            if origin in index:
+            steps += _steps_to_move(address, self.reading.added.get(address, ()), None, self.mark)
+            if origin in ifindexes:
                 steps.append(Step(address, origin, add=True, mark=UNMARKED))
         outcome = Outcome()
-        self._send(steps, index, outcome)
+        self._send(steps, ifindexes, outcome)
         if outcome.refused:
             raise KeepaliveError("; ".join(outcome.refused))
         added = {address: names for address, names in self.reading.added.items() if address not in addresses}
-        self._remember(lambda: self.ownership.replace_all(added, self.ownership.adopted - origins), outcome)
+        self._save_ownership(
+            lambda: self.ownership.replace_all(added, self.ownership.adopted - origins), outcome
+        )
 
     def _announce(self, ours: Mapping[Address, frozenset[str]], outcome: Outcome) -> None:
         """Tell the neighbours about the addresses that are new on a link or have just been moved."""
@@ -249,21 +253,21 @@ class AddressPlacement(Generic[P]):
                         f"announce the addresses on {link.name}: {error.strerror or error}"
                     )
 
-    def _run(self, steps: Sequence[Step], index: Mapping[str, int], outcome: Outcome) -> None:
+    def _run(self, steps: Sequence[Step], ifindexes: Mapping[str, int], outcome: Outcome) -> None:
         claimed = [(step.address, step.name) for step in steps if step.add]
-        self._remember(lambda: self.ownership.claim(claimed), outcome)
+        self._save_ownership(lambda: self.ownership.claim(claimed), outcome)
         if self.gap:
-            self._send(steps, index, outcome)
+            self._send(steps, ifindexes, outcome)
         else:
             removals = [step for step in steps if not step.add]
             moving = {step.address for step in removals}
-            self._send([step for step in steps if step.add], index, outcome, moving)
-            self._send(removals, index, outcome)
+            self._send([step for step in steps if step.add], ifindexes, outcome, moving)
+            self._send(removals, ifindexes, outcome)
 
     def _send(
         self,
         steps: Sequence[Step],
-        index: Mapping[str, int],
+        ifindexes: Mapping[str, int],
         outcome: Outcome,
         moving: Collection[Address] = (),
     ) -> None:
@@ -273,21 +277,21 @@ class AddressPlacement(Generic[P]):
         addition. Otherwise a routing daemon could learn of the following removal first.
         """
         announced = [
-            (step.address, index[step.name])
+            (step.address, ifindexes[step.name])
             for step in steps
             if step.address in moving and step.address.version == 6  # for IPv4 the kernel notifies at once
         ]
-        changes = [step.change(index[step.name]) for step in steps]
+        changes = [step.change(ifindexes[step.name]) for step in steps]
         failed = self.kernel.change_addresses(changes, announced=announced)
-        for position, error_number in failed.items():
-            step = steps[position]
+        for step_index, error_number in failed.items():
+            step = steps[step_index]
             # An address that is already there, or already gone, is no failure.
             if error_number != (errno.EEXIST if step.add else errno.EADDRNOTAVAIL):
                 outcome.refused.append(f"{step}: {os.strerror(error_number)}")
                 if step.address in outcome.repaired:
                     outcome.repaired.remove(step.address)
 
-    def _remember(self, write: Callable[[], None], outcome: Outcome) -> None:
+    def _save_ownership(self, write: Callable[[], None], outcome: Outcome) -> None:
         """Call `write` to update the ownership record.
 
         If the kernel tags our addresses, they can be recognized without the file, so an error is only
@@ -308,8 +312,8 @@ class AddressPlacement(Generic[P]):
 
     def _read(self) -> _Addresses:
         self._links = self.kernel.links()
-        index = {name: link.ifindex for name, link in self._links.items()}
-        names = {number: name for name, number in index.items()}
+        ifindexes = {name: link.ifindex for name, link in self._links.items()}
+        names = {number: name for name, number in ifindexes.items()}
         managed = frozenset(self.interfaces.values())
         ours: dict[Address, frozenset[str]] = {}
         foreign: dict[Address, frozenset[str]] = {}
@@ -319,17 +323,17 @@ class AddressPlacement(Generic[P]):
             name = names.get(entry.ifindex, "")
             is_host = entry.length == address.max_prefixlen
             if is_host and self._is_ours(entry, name, managed):
-                _note(reading.added, address, name)
-                _note(ours, address, name)
+                _add_interface(reading.added, address, name)
+                _add_interface(ours, address, name)
                 continue
-            _note(reading.others, address, name)
+            _add_interface(reading.others, address, name)
             if is_host and (address, name) in self.adoptable:
                 reading.adopted.add((address, name))
-                _note(ours, address, name)
+                _add_interface(ours, address, name)
             elif is_host and name in managed:
-                _note(foreign, address, name)
+                _add_interface(foreign, address, name)
         self.reading = reading
-        return _Addresses(ours, foreign, index)
+        return _Addresses(ours, foreign, ifindexes)
 
     def _is_ours(self, entry: InterfaceAddress, name: str, managed: frozenset[str]) -> bool:
         recorded = self.ownership.owns(entry.address, name)
@@ -347,18 +351,18 @@ class Step:
     add: bool
     mark: wire.Mark
 
-    def change(self, index: int) -> AddressChange:
-        return AddressChange(self.address, index, self.mark if self.add else None)
+    def change(self, ifindex: int) -> AddressChange:
+        return AddressChange(self.address, ifindex, self.mark if self.add else None)
 
     def __str__(self) -> str:
         return f"{'add' if self.add else 'remove'} {self.address} {'to' if self.add else 'from'} {self.name}"
 
 
-def _note(interfaces: dict[Address, frozenset[str]], address: Address, name: str) -> None:
+def _add_interface(interfaces: dict[Address, frozenset[str]], address: Address, name: str) -> None:
     interfaces[address] = interfaces.get(address, frozenset()) | {name}
 
 
-def _steps(address: Address, current: Iterable[str], name: str | None, mark: wire.Mark) -> list[Step]:
+def _steps_to_move(address: Address, current: Iterable[str], name: str | None, mark: wire.Mark) -> list[Step]:
     steps = [Step(address, old, add=False, mark=mark) for old in sorted(current) if old != name]
     if name is not None and name not in current:
         steps.append(Step(address, name, add=True, mark=mark))

@@ -147,7 +147,7 @@ class Host:
 
     @cached_property
     def own_addresses(self) -> set[Address]:
-        return {own.ip for _, own in self.addresses}
+        return {our_address.ip for _, our_address in self.addresses}
 
     def is_local(self, address: Address) -> bool:
         route = self.route(address)
@@ -160,9 +160,9 @@ class Host:
 
         With `without_itself`, a subnet does not count if our address in it is `address` itself.
         """
-        for index, own in self._subnets:
-            if address in own.network and not (without_itself and own.ip == address):
-                return self.links[index], own
+        for index, our_address in self._subnets:
+            if address in our_address.network and not (without_itself and our_address.ip == address):
+                return self.links[index], our_address
         return None
 
     @cached_property
@@ -179,8 +179,8 @@ class Host:
 
     def has_host_route(self, address: Address) -> bool:
         """Return whether the route to an address is a /32 or /128. Raises KernelError without a route."""
-        values, _ = self._get_route(address, b"", RTM_F_FIB_MATCH)
-        return values[PREFIX_LENGTH] == address.max_prefixlen
+        header, _ = self._get_route(address, b"", RTM_F_FIB_MATCH)
+        return header[PREFIX_LENGTH] == address.max_prefixlen
 
     def route(self, address: Address, arrival: Arrival | None = None) -> Route | None:
         """Return the route to an address, or None if there is none.
@@ -191,26 +191,31 @@ class Host:
             self._routes[address, arrival] = self._look_up(address, arrival)
         return self._routes[address, arrival]
 
-    def _get_route(self, address: Address, more: bytes, flags: int = 0) -> Reply:
-        """Ask the kernel for one route. `more` has the encoded attributes of an `Arrival`, or is empty."""
+    def _get_route(self, address: Address, arrival_attributes: bytes, flags: int = 0) -> Reply:
+        """Ask the kernel for one route. `arrival_attributes` has the encoded attributes of an `Arrival`, or
+        is empty."""
         length = address.max_prefixlen
-        head = ROUTE.pack(family_of(address), length, length if more else 0, *[0] * 5, flags)
-        return next(self._ask(GET_ROUTE, 0, ROUTE, head + netlink.attribute(RTA_DST, address.packed) + more))
+        head = ROUTE.pack(family_of(address), length, length if arrival_attributes else 0, *[0] * 5, flags)
+        return next(
+            self._ask(
+                GET_ROUTE, 0, ROUTE, head + netlink.attribute(RTA_DST, address.packed) + arrival_attributes
+            )
+        )
 
     def _look_up(self, address: Address, arrival: Arrival | None) -> Route | None:
-        more = b""
+        arrival_attributes = b""
         if arrival is not None:
-            more = netlink.attribute(RTA_SRC, arrival.source.packed)
+            arrival_attributes = netlink.attribute(RTA_SRC, arrival.source.packed)
             for kind, value in ((RTA_IIF, arrival.ifindex), (RTA_MARK, arrival.mark)):
-                more += netlink.attribute(kind, struct.pack("=I", value))
+                arrival_attributes += netlink.attribute(kind, struct.pack("=I", value))
         try:
-            values, fields = self._get_route(address, more)
+            header, fields = self._get_route(address, arrival_attributes)
         except KernelError as error:
             if error.errno in NO_ROUTE:
                 return None
             raise
         link = self.links.get(netlink.number(fields[RTA_OIF])) if RTA_OIF in fields else None
-        if link is None or values[ROUTE_TYPE] not in (RTN_UNICAST, RTN_LOCAL):
+        if link is None or header[ROUTE_TYPE] not in (RTN_UNICAST, RTN_LOCAL):
             return None
         metrics = netlink.attributes(fields[RTA_METRICS]) if RTA_METRICS in fields else {}
         # RTA_VIA is a gateway of another family. Its first two bytes are that family.
@@ -220,7 +225,7 @@ class Host:
             ip_address(bytes(gateway)) if gateway else None,
             ip_address(bytes(fields[RTA_PREFSRC])) if RTA_PREFSRC in fields else None,
             (netlink.number(metrics[RTAX_MTU]) if RTAX_MTU in metrics else 0) or link.mtu,
-            values[ROUTE_TYPE] == RTN_LOCAL,
+            header[ROUTE_TYPE] == RTN_LOCAL,
         )
 
     def neighbours(self) -> dict[tuple[int, Address], bytes]:

@@ -135,11 +135,11 @@ class NfTables:
         for _ in range(MAX_RESTARTS):
             generation = self.generation() if self.prepare else 0
             is_exclusive = self.prepare is not None and self.prepare()
-            failed = self._send(messages, generation if is_exclusive else 0, commit=commit)
-            if failed != errno.ERESTART:
+            error_number = self._send(messages, generation if is_exclusive else 0, commit=commit)
+            if error_number != errno.ERESTART:
                 break
-        if failed:
-            raise self._kernel_error("change the nf_tables table", failed)
+        if error_number:
+            raise self._kernel_error("change the nf_tables table", error_number)
         if commit:
             self.transactions += 1
 
@@ -161,14 +161,14 @@ class NfTables:
             wire.batch(wire.number_messages(messages, first), first, commit=commit, generation=generation)
         )
         last = first + len(messages) - 1
-        failed = 0
+        error_number = 0
         for message in self._answers(first, last):
-            failed = failed or netlink.outcome(message).errno
-            if failed or message.sequence == last:
+            error_number = error_number or netlink.outcome(message).errno
+            if error_number or message.sequence == last:
                 break
-        if failed:
+        if error_number:
             self._socket.drain()
-        return failed
+        return error_number
 
     def _answers(self, first: int, last: int) -> Iterator[netlink.Message]:
         try:
@@ -223,7 +223,7 @@ class NftablesMonitor:
     def watch(self, table: NfTables) -> None:
         """Watch a table until its socket is closed. What that socket sends is no foreign change."""
         with self._lock:
-            self._select([*self._tables, table])
+            self._set_watched([*self._tables, table])
             table.monitor = self
 
     def forget(self, table: NfTables) -> None:
@@ -231,9 +231,9 @@ class NftablesMonitor:
         with self._lock:
             table.monitor = None
             if table in self._tables:
-                self._select([other for other in self._tables if other is not table])
+                self._set_watched([other for other in self._tables if other is not table])
 
-    def _select(self, tables: list[NfTables]) -> None:
+    def _set_watched(self, tables: list[NfTables]) -> None:
         """Watch exactly these tables. A socket filter drops the notifications of their own sockets."""
         with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
             attach(duplicate, netlink.filter_out_ports([table.port for table in tables]))
@@ -265,7 +265,7 @@ class NftablesMonitor:
                     self._count_unnotified = None
                     self._socket.set_membership(wire.GROUP, True)
                     if count_others() != before:
-                        self._note({table.name for table in self._tables})
+                        self._report_changed({table.name for table in self._tables})
 
     def count(self, name: str) -> ChangeCount:
         """Return the foreign changes of a table up to this moment."""
@@ -285,9 +285,9 @@ class NftablesMonitor:
                 elif changed != watched:
                     name = wire.table_of(bytes(message.payload[netlink.NETFILTER.size :]))
                     changed |= watched & {name}
-            self._note(changed)
+            self._report_changed(changed)
 
-    def _note(self, changed: set[str]) -> None:
+    def _report_changed(self, changed: set[str]) -> None:
         if changed:
             self._counts.update(changed)
             self._on_change(changed)

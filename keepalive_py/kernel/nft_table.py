@@ -110,7 +110,7 @@ class NamedTable(NfTables):
         self.owner_flags: int | None = None  # of the table, after `own`
         self._wanted = Objects()
         # The count of foreign changes when the table was last known to be as wanted. None: it must be read.
-        self._compared: ChangeCount | None = None
+        self._changes_when_intact: ChangeCount | None = None
         # The kernel's handle of the table that we have written or adopted, or None before that.
         self._handle: int | None = None
         self._is_replacing = False  # set by `replacement`, for the next `transact`
@@ -131,7 +131,7 @@ class NamedTable(NfTables):
         self._was_flushed |= bool(self._handle) and handle != self._handle
 
     def remove(self) -> None:
-        self._compared = None
+        self._changes_when_intact = None
         handle = self.read_handle()
         self._note_flush(handle)
         if handle is not None:
@@ -221,7 +221,7 @@ class NamedTable(NfTables):
         if self.monitor is not None and self.is_intact() and self._change_elements(wanted):
             return
         self._wanted = wanted
-        self._compared = None
+        self._changes_when_intact = None
         if not adopts and self._handle is None and self.exists():
             self._handle = NOT_ADOPTED
         if wanted.chains:
@@ -231,7 +231,7 @@ class NamedTable(NfTables):
 
     def is_intact(self) -> bool:
         """Return whether the table is known to be as `keep` has left it."""
-        return self._compared is not None and self._compared == self.foreign_changes()
+        return self._changes_when_intact is not None and self._changes_when_intact == self.foreign_changes()
 
     def _change_elements(self, wanted: Objects) -> bool:
         """Change an intact table without reading it. Return False if that is not enough."""
@@ -259,7 +259,7 @@ class NamedTable(NfTables):
         if not wanted.chains:
             return False
         changes = self.foreign_changes()
-        if changes == self._compared:
+        if changes == self._changes_when_intact:
             return False
         before = self.transactions
         try:
@@ -267,7 +267,7 @@ class NamedTable(NfTables):
         except RulesUnsupported as error:
             self._unsupported = _Refusal(wanted, error)
             raise
-        self._compared = changes
+        self._changes_when_intact = changes
         return self.transactions > before
 
     def reusable(self, listing: Listing, wanted: Objects) -> Objects | None:
@@ -350,7 +350,7 @@ class NamedTable(NfTables):
             flowtables[text_of(flowtable["name"])] = {text_of(name) for _, name in nft.attributes(devices)}
         return flowtables
 
-    def _split(self, name: str) -> Iterator[tuple[bytes, bytes]]:
+    def _raw_elements(self, name: str) -> Iterator[tuple[bytes, bytes]]:
         """Return the key and the other attributes of each element of a set.
 
         The name is tried with and without the suffix PRIVATE. `codec.suffix` may be out of date, because only
@@ -364,42 +364,47 @@ class NamedTable(NfTables):
         return iter(())
 
     def keys(self, name: str) -> set[bytes]:
-        return {key for key, _ in self._split(name)}
+        return {key for key, _ in self._raw_elements(name)}
 
     def elements(self, name: str) -> Elements:
-        return {key: objects.decode_content(rest) for key, rest in self._split(name)}
+        return {key: objects.decode_content(attributes) for key, attributes in self._raw_elements(name)}
 
     def ranges(self, name: str) -> Ranges:
         """Return the ranges of a map. For a range of a single key, the kernel may omit the end."""
-        elements = ((key, nft.ELEMENT.read(rest)) for key, rest in self._split(name))
+        elements = ((key, nft.ELEMENT.read(attributes)) for key, attributes in self._raw_elements(name))
         return {
             (key, value_in(fields, "key_end") or key): value_in(fields, "data") for key, fields in elements
         }
 
     def expirations(self, name: str) -> Iterator[tuple[bytes, int]]:
         """Yield the elements of a set, each with the milliseconds that it has left."""
-        return ((key, number_in(nft.ELEMENT.read(rest), "expiration")) for key, rest in self._split(name))
+        return (
+            (key, number_in(nft.ELEMENT.read(attributes), "expiration"))
+            for key, attributes in self._raw_elements(name)
+        )
 
     def counter(self, name: str, key: bytes) -> tuple[int, int]:
         """Return the packets of one element, and the milliseconds that it has left; 0 if there is none."""
         for body in self._dump(self.codec.query(name, key)):
-            for _, rest in objects.split_elements(body):
-                return objects.decode_counter(rest)[0], number_in(nft.ELEMENT.read(rest), "expiration")
+            for _, attributes in objects.split_elements(body):
+                return objects.decode_counter(attributes)[0], number_in(
+                    nft.ELEMENT.read(attributes), "expiration"
+                )
         return 0, 0
 
     def expiring(self, name: str, *, below: float = math.inf) -> list[tuple[bytes, bytes, int]]:
         """Return (key, value, milliseconds left) for elements with a timeout under `below` seconds."""
         elements = []
-        for key, rest in self._split(name):
-            fields = nft.ELEMENT.read(rest)
-            left = number_in(fields, "expiration")
-            if left and number_in(fields, "timeout") < below * 1000:
-                elements.append((key, value_in(fields, "data"), left))
+        for key, attributes in self._raw_elements(name):
+            fields = nft.ELEMENT.read(attributes)
+            ms_left = number_in(fields, "expiration")
+            if ms_left and number_in(fields, "timeout") < below * 1000:
+                elements.append((key, value_in(fields, "data"), ms_left))
         return elements
 
     def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
         """Return the packets and bytes of each element of a set."""
-        return {key: objects.decode_counter(rest) for key, rest in self._split(name)}
+        return {key: objects.decode_counter(attributes) for key, attributes in self._raw_elements(name)}
 
 
 def has_table(name: str, namespace: str | None = None) -> bool:

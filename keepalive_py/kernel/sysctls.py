@@ -97,8 +97,10 @@ class SysctlManager:
         before = dict(self.originals)
         present = {name: read(name) for name in self._in_force}
         # A value that another program has set over ours is the host's value from now on.
-        foreign = {name: value for name, value in present.items() if value not in ("", self._in_force[name])}
-        self.originals.update(foreign)
+        overwritten = {
+            name: value for name, value in present.items() if value not in ("", self._in_force[name])
+        }
+        self.originals.update(overwritten)
         wanted = self._wanted()
         present |= {name: read(name) for name in wanted.keys() - present.keys()}
         differing = [name for name, value in wanted.items() if present[name] != value]
@@ -107,8 +109,10 @@ class SysctlManager:
         if self.originals != before:
             self._save()
         self._write_differing(differing, wanted)
-        for name in sorted(set(differing).intersection(foreign, self._in_force)):
-            log.frequent_event(f"{dotted(name)} was changed to {foreign[name]}; set to {wanted[name]} again")
+        for name in sorted(set(differing).intersection(overwritten, self._in_force)):
+            log.frequent_event(
+                f"{dotted(name)} was changed to {overwritten[name]}; set to {wanted[name]} again"
+            )
         self._restore([name for name in reversed(self.originals) if name not in wanted])
         return self._refusals(wanted)
 
@@ -119,7 +123,7 @@ class SysctlManager:
         # value first.
         for name in (*differing, *_following_default(differing, wanted)):
             if read(name) != wanted[name]:
-                self._try(name, wanted[name])
+                self._try_write(name, wanted[name])
         self._in_force = {name: value for name, value in wanted.items() if name not in self.errors}
 
     def _refusals(self, wanted: Mapping[str, str]) -> list[Problem]:
@@ -134,13 +138,13 @@ class SysctlManager:
     def _restore(self, names: list[str]) -> None:
         for name in names:
             if read(name) not in ("", self.originals[name]):
-                self._try(name, self.originals[name])
+                self._try_write(name, self.originals[name])
             if name not in self.errors:
                 del self.originals[name]
         if any(name not in self.errors for name in names):
             self._save()
 
-    def _try(self, name: str, value: str) -> None:
+    def _try_write(self, name: str, value: str) -> None:
         try:
             write(name, value)
         except OSError as error:

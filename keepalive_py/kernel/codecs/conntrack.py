@@ -128,10 +128,10 @@ def decode(raw: memoryview | bytes, start: int, *, untranslated: bool = False) -
         layout = _TUPLES.get(length)
         if layout is None or _HEAD.unpack_from(raw, start + length)[0] != length:
             return None
-        ends = layout.unpack_from(raw, start)
+        fields = layout.unpack_from(raw, start)
     except struct.error as error:
         raise WireError("a conntrack entry is cut short") from error
-    client, virtual, protocol, client_port, virtual_port, server, local, _, server_port, local_port = ends
+    client, virtual, protocol, client_port, virtual_port, server, local, _, server_port, local_port = fields
     if (server == virtual and server_port == virtual_port and not untranslated) or protocol not in _PROTOCOLS:
         return None
     return Flow(
@@ -169,8 +169,8 @@ def _tcp_flags(entry: memoryview) -> list[int]:
     """Return conntrack's TCP flags (IP_CT_TCP_FLAG_*) for the client's direction and for the server's."""
     for kind in (_PROTOINFO, _TCP):
         entry = attributes(entry).get(kind, entry[:0])
-    of_tcp = attributes(entry)
-    return [int.from_bytes(of_tcp.get(kind, b"")[:1]) for kind in (_FLAGS_ORIGINAL, _FLAGS_REPLY)]
+    tcp_attributes = attributes(entry)
+    return [int.from_bytes(tcp_attributes.get(kind, b"")[:1]) for kind in (_FLAGS_ORIGINAL, _FLAGS_REPLY)]
 
 
 def _decode_attributes(raw: memoryview | bytes, start: int, end: int) -> tuple[int, int, int]:

@@ -7,8 +7,8 @@ Session replication uses these requests to create a *copy* of a connection that 
   translated only if the translation changes the tuple.
 - Its TCP windows are not checked, because this node may see only one direction.
 
-Each kind of request is a template with *gaps* for the values. Hundreds of requests are filled together by
-slice assignments, each of which writes one byte of all requests. That takes 0.1 us for a request, against
+Each kind of request is a template with placeholders for the values. Hundreds of requests are filled together
+by slice assignments, each of which writes one byte of all requests. That takes 0.1 us for a request, against
 about 300 us with pyroute2.
 
 An entry's labels hold two values of session replication: the time at which a copy expires, and the
@@ -86,12 +86,23 @@ Record = bytes  # the values of a Flow, and the state of TCP or 0
 FiveTuple = bytes  # protocol, source and destination of a packet; the first half of a Record
 
 # By the size of an address.
-RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH{size}sH{size}sHB") for size in (4, 16)}
-FIVE_TUPLES: Final = {size: struct.Struct(f"!B{size}sH{size}sH") for size in (4, 16)}
+RECORDS: Final = {
+    address_size: struct.Struct(f"!B{address_size}sH{address_size}sH{address_size}sH{address_size}sHB")
+    for address_size in (4, 16)
+}
+FIVE_TUPLES: Final = {
+    address_size: struct.Struct(f"!B{address_size}sH{address_size}sH") for address_size in (4, 16)
+}
 # The size of an address, and the position of the destination address, by the length of a Record or of a
 # FiveTuple.
-SIZES: Final = {layout.size: size for layouts in (RECORDS, FIVE_TUPLES) for size, layout in layouts.items()}
-_DESTINATIONS: Final = {length: slice(size + 3, 2 * size + 3) for length, size in SIZES.items()}
+SIZES: Final = {
+    layout.size: address_size
+    for layouts in (RECORDS, FIVE_TUPLES)
+    for address_size, layout in layouts.items()
+}
+_DESTINATIONS: Final = {
+    length: slice(address_size + 3, 2 * address_size + 3) for length, address_size in SIZES.items()
+}
 
 
 def extract_client_tuples(records: Iterable[Record]) -> list[FiveTuple]:
@@ -122,39 +133,44 @@ def select_destinations(records: Iterable[bytes], addresses: Container[bytes]) -
     return [record for record in records if record[_DESTINATIONS[len(record)]] in addresses]
 
 
-class _Gap(NamedTuple):
+class _Placeholder(NamedTuple):
     """A value that is filled in later: its position among the values, and its format for `struct`."""
 
     position: int
     format: str
 
 
-_Part = bytes | _Gap
+_Part = bytes | _Placeholder
 
 
 def create(
-    records: bytes, size: int, timeout: int, sequence: int, timestamps: Sequence[float] = (), expiry: int = 0
+    records: bytes,
+    address_size: int,
+    timeout: int,
+    sequence: int,
+    timestamps: Sequence[float] = (),
+    expiry: int = 0,
 ) -> bytes:
     """Encode the creation of entries of one protocol. Raises ValueError if the protocols differ.
 
-    - `records`: concatenated Records whose addresses have `size` bytes.
+    - `records`: concatenated Records whose addresses have `address_size` bytes.
     - `timeout`: the lifetime of the entries in seconds.
     - `sequence`: the netlink sequence number of the first request.
     - `timestamps` (one for each record) and `expiry` go into the labels.
 
     The kernel answers EEXIST for an entry that has the same tuple as an existing one.
     """
-    layout = RECORDS[size]
-    template = _creation(size, _common_protocol(records, layout.size))
+    layout = RECORDS[address_size]
+    template = _creation(address_size, _common_protocol(records, layout.size))
     values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
     return template.fill_all(sequence, values, records, layout.size, timestamps)
 
 
-def delete(records: bytes, size: int, sequence: int) -> bytes:
+def delete(records: bytes, address_size: int, sequence: int) -> bytes:
     """Encode the removal of the entries to which packets with these 5-tuples belong. `records` are FiveTuples
     of one protocol. Raises ValueError if the protocols differ."""
-    layout = FIVE_TUPLES[size]
-    template = _request(DELETE, size, _common_protocol(records, layout.size))
+    layout = FIVE_TUPLES[address_size]
+    template = _request(DELETE, address_size, _common_protocol(records, layout.size))
     return template.fill_all(sequence, layout.unpack_from(records), records, layout.size)
 
 
@@ -165,37 +181,42 @@ def _common_protocol(records: bytes, length: int) -> int:
 
 
 def prolong(
-    records: bytes, size: int, timeout: int, sequence: int, timestamps: Sequence[float] = (), expiry: int = 0
+    records: bytes,
+    address_size: int,
+    timeout: int,
+    sequence: int,
+    timestamps: Sequence[float] = (),
+    expiry: int = 0,
 ) -> bytes:
     """Encode a new timeout (s) for existing entries. The arguments are those of `create`."""
-    layout = RECORDS[size]
-    template = _change(size, _common_protocol(records, layout.size), has_timeout=True)
+    layout = RECORDS[address_size]
+    template = _change(address_size, _common_protocol(records, layout.size), has_timeout=True)
     values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
     return template.fill_all(sequence, values, records, layout.size, timestamps)
 
 
-def restamp(records: bytes, size: int, sequence: int, timestamps: Sequence[float]) -> bytes:
+def restamp(records: bytes, address_size: int, sequence: int, timestamps: Sequence[float]) -> bytes:
     """Encode new timestamps for existing entries. The arguments are those of `create`."""
-    layout = RECORDS[size]
-    template = _change(size, _common_protocol(records, layout.size), has_timeout=False)
+    layout = RECORDS[address_size]
+    template = _change(address_size, _common_protocol(records, layout.size), has_timeout=False)
     return template.fill_all(
         sequence, (*layout.unpack_from(records), 0, b""), records, layout.size, timestamps
     )
 
 
-def find(records: bytes, size: int, sequence: int) -> bytes:
+def find(records: bytes, address_size: int, sequence: int) -> bytes:
     """Encode the requests for the entries to which packets belong. The arguments are those of `delete`."""
-    layout = FIVE_TUPLES[size]
-    template = _request(GET, size, _common_protocol(records, layout.size))
+    layout = FIVE_TUPLES[address_size]
+    template = _request(GET, address_size, _common_protocol(records, layout.size))
     return template.fill_all(sequence, layout.unpack_from(records), records, layout.size)
 
 
 class _Template:
-    """A message whose body has gaps."""
+    """A message whose body has placeholders."""
 
-    def __init__(self, command: int, flags: int, size: int, parts: Sequence[_Part]) -> None:
-        """`size` is the length of an address in bytes: 4 or 16."""
-        family = Family.INET if size == 4 else Family.INET6
+    def __init__(self, command: int, flags: int, address_size: int, parts: Sequence[_Part]) -> None:
+        """`address_size` is the length of an address in bytes: 4 or 16."""
+        family = Family.INET if address_size == 4 else Family.INET6
         body = [NETFILTER.pack(family, 0, 0), *parts]
         self._constants = tuple(part for part in body if isinstance(part, bytes))
         # `_pick` takes the constants followed by the values, and returns them in the order of the body.
@@ -215,7 +236,7 @@ class _Template:
         self._pack = form.pack
         # The length, type and flags of the netlink header.
         self._head = (HEADER.size + form.size, SUBSYSTEM << 8 | command, NLM_F_REQUEST | flags)
-        self._columns = tuple(_columns(body, size))
+        self._columns = tuple(_columns(body, address_size))
 
     def fill_all(
         self,
@@ -252,7 +273,7 @@ class _Template:
         return bytes(messages)
 
 
-def _columns(body: Sequence[_Part], size: int) -> Iterator[tuple[int, int]]:
+def _columns(body: Sequence[_Part], address_size: int) -> Iterator[tuple[int, int]]:
     """Yield the offset in the message and in the record of each byte that comes from the record."""
     offset = HEADER.size
     for part in body:
@@ -261,10 +282,10 @@ def _columns(body: Sequence[_Part], size: int) -> Iterator[tuple[int, int]]:
             continue
         width = struct.calcsize(">" + part.format)
         if part.position <= _STATE:
-            # This gap is a field of the record. A record has the protocol, then pairs of address and port,
-            # then the state. Timeout and label are not in the record.
+            # This placeholder is a field of the record. A record has the protocol, then pairs of address and
+            # port, then the state. Timeout and label are not in the record.
             pair, is_port = divmod(part.position - 1, 2)
-            start = 1 + pair * (size + 2) + is_port * size
+            start = 1 + pair * (address_size + 2) + is_port * address_size
             yield from ((offset + i, start + i) for i in range(width))
         offset += width
 
@@ -275,61 +296,71 @@ _STATE, _TIMEOUT, _LABEL = range(9, 12)
 
 
 @cache
-def _creation(size: int, protocol: int) -> _Template:
-    address = f"{size}s"
-    client = _Gap(_CLIENT, address)
-    client_port = _Gap(_CLIENT_PORT, "H")
-    virtual = _Gap(_VIRTUAL, address)
-    virtual_port = _Gap(_VIRTUAL_PORT, "H")
+def _creation(address_size: int, protocol: int) -> _Template:
+    address = f"{address_size}s"
+    client = _Placeholder(_CLIENT, address)
+    client_port = _Placeholder(_CLIENT_PORT, "H")
+    virtual = _Placeholder(_VIRTUAL, address)
+    virtual_port = _Placeholder(_VIRTUAL_PORT, "H")
     parts = [
         *_tuple(TUPLE_ORIG, protocol, client, client_port, virtual, virtual_port),
         *_tuple(TUPLE_REPLY, protocol, virtual, virtual_port, client, client_port),
         *_attribute(STATUS, struct.pack(">I", CONFIRMED | SEEN_REPLY | ASSURED)),
-        *_translation(NAT_DST, _Gap(_SERVER, address), _Gap(_SERVER_PORT, "H")),
-        *_translation(NAT_SRC, _Gap(_LOCAL, address), _Gap(_LOCAL_PORT, "H")),
-        *_attribute(TIMEOUT, _Gap(_TIMEOUT, "I")),
+        *_translation(NAT_DST, _Placeholder(_SERVER, address), _Placeholder(_SERVER_PORT, "H")),
+        *_translation(NAT_SRC, _Placeholder(_LOCAL, address), _Placeholder(_LOCAL_PORT, "H")),
+        *_attribute(TIMEOUT, _Placeholder(_TIMEOUT, "I")),
     ]
     if protocol == Protocol.TCP:
         flags = bytes([BE_LIBERAL, BE_LIBERAL])  # value and mask
         tcp = [
-            *_attribute(_TCP_STATE, _Gap(_STATE, "B")),
+            *_attribute(_TCP_STATE, _Placeholder(_STATE, "B")),
             *_attribute(_TCP_FLAGS_ORIGINAL, flags),
             *_attribute(_TCP_FLAGS_REPLY, flags),
         ]
         parts += _attribute(PROTOINFO | NESTED, *_attribute(_TCP | NESTED, *tcp))
-    parts += _attribute(LABELS, _Gap(_LABEL, "16s"))
-    return _Template(NEW, NLM_F_CREATE | NLM_F_EXCL, size, parts)
+    parts += _attribute(LABELS, _Placeholder(_LABEL, "16s"))
+    return _Template(NEW, NLM_F_CREATE | NLM_F_EXCL, address_size, parts)
 
 
 @cache
-def _change(size: int, protocol: int, *, has_timeout: bool) -> _Template:
-    address = f"{size}s"
-    ends = (
-        _Gap(_CLIENT, address),
-        _Gap(_CLIENT_PORT, "H"),
-        _Gap(_VIRTUAL, address),
-        _Gap(_VIRTUAL_PORT, "H"),
+def _change(address_size: int, protocol: int, *, has_timeout: bool) -> _Template:
+    address = f"{address_size}s"
+    endpoints = (
+        _Placeholder(_CLIENT, address),
+        _Placeholder(_CLIENT_PORT, "H"),
+        _Placeholder(_VIRTUAL, address),
+        _Placeholder(_VIRTUAL_PORT, "H"),
     )
     parts = [
-        *_tuple(TUPLE_ORIG, protocol, *ends),
-        *(_attribute(TIMEOUT, _Gap(_TIMEOUT, "I")) if has_timeout else ()),
+        *_tuple(TUPLE_ORIG, protocol, *endpoints),
+        *(_attribute(TIMEOUT, _Placeholder(_TIMEOUT, "I")) if has_timeout else ()),
         *_attribute(LABELS_MASK, LABEL_MASK if has_timeout else TIMESTAMP_MASK),
-        *_attribute(LABELS, _Gap(_LABEL, "16s")),
+        *_attribute(LABELS, _Placeholder(_LABEL, "16s")),
     ]
-    return _Template(NEW, 0, size, parts)
+    return _Template(NEW, 0, address_size, parts)
 
 
 @cache
-def _request(command: int, size: int, protocol: int) -> _Template:
-    address = f"{size}s"
+def _request(command: int, address_size: int, protocol: int) -> _Template:
+    address = f"{address_size}s"
     # The values are those of a FiveTuple: the protocol, the source with its port, and the destination with
     # its port.
-    ends = (_Gap(1, address), _Gap(2, "H"), _Gap(3, address), _Gap(4, "H"))
-    return _Template(command, 0, size, _tuple(TUPLE_ORIG, protocol, *ends))
+    endpoints = (
+        _Placeholder(1, address),
+        _Placeholder(2, "H"),
+        _Placeholder(3, address),
+        _Placeholder(4, "H"),
+    )
+    return _Template(command, 0, address_size, _tuple(TUPLE_ORIG, protocol, *endpoints))
 
 
 def _tuple(
-    kind: int, protocol: int, source: _Gap, source_port: _Gap, destination: _Gap, destination_port: _Gap
+    kind: int,
+    protocol: int,
+    source: _Placeholder,
+    source_port: _Placeholder,
+    destination: _Placeholder,
+    destination_port: _Placeholder,
 ) -> list[_Part]:
     first = 1 if source.format == "4s" else 3  # CTA_IP_V4_SRC, CTA_IP_V6_SRC
     addresses = _attribute(
@@ -344,7 +375,7 @@ def _tuple(
     return _attribute(kind | NESTED, *addresses, *ports)
 
 
-def _translation(kind: int, address: _Gap, port: _Gap) -> list[_Part]:
+def _translation(kind: int, address: _Placeholder, port: _Placeholder) -> list[_Part]:
     first = 1 if address.format == "4s" else 4  # CTA_NAT_V4_MINIP, CTA_NAT_V6_MINIP
     # A range without a maximum has one value.
     ports = _attribute(_NAT_PROTO | NESTED, *_attribute(_PORT_MIN, port))
@@ -352,7 +383,7 @@ def _translation(kind: int, address: _Gap, port: _Gap) -> list[_Part]:
 
 
 def _attribute(kind: int, *parts: _Part) -> list[_Part]:
-    """Return an attribute with its header and padding. Gaps inside of it stay gaps."""
+    """Return an attribute with its header and padding. Placeholders inside of it stay placeholders."""
     size = sum(len(part) if isinstance(part, bytes) else struct.calcsize(part.format) for part in parts)
     length = ATTRIBUTE.size + size
     return [ATTRIBUTE.pack(length, kind), *parts, bytes(aligned(length) - length)]

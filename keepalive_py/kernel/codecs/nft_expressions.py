@@ -392,15 +392,19 @@ def _write_payload(field: Field, **checksum: Value) -> bytes:
 def write_source(family: Family) -> bytes:
     """Write what was loaded into the source address."""
     # With `csum_flags`, the kernel finds the checksum of the transport header, and knows that UDP's may be 0.
-    of_header = {"csum_type": NFT_PAYLOAD_CSUM_INET, "csum_offset": 10} if family is Family.INET else {}
-    return _write_payload(SOURCE[family], **of_header, csum_flags=1)
+    ip_checksum = {"csum_type": NFT_PAYLOAD_CSUM_INET, "csum_offset": 10} if family is Family.INET else {}
+    return _write_payload(SOURCE[family], **ip_checksum, csum_flags=1)
 
 
 def set_source(family: Family, protocol: Protocol) -> bytes:
     """Give a packet of TCP or UDP the address and port that the client has connected to."""
-    of_tcp = {"csum_type": NFT_PAYLOAD_CSUM_INET, "csum_offset": 16} if protocol is Protocol.TCP else {}
+    tcp_checksum = {"csum_type": NFT_PAYLOAD_CSUM_INET, "csum_offset": 16} if protocol is Protocol.TCP else {}
     address = load(VIRTUAL[family]) + write_source(family)
-    return address + load(VIRTUAL_PORT) + _write_payload(SOURCE_PORT, **of_tcp, csum_flags=not of_tcp)
+    return (
+        address
+        + load(VIRTUAL_PORT)
+        + _write_payload(SOURCE_PORT, **tcp_checksum, csum_flags=not tcp_checksum)
+    )
 
 
 def toggle_tcp_flags(flags: int) -> bytes:

@@ -194,7 +194,7 @@ class TableCodec:
             )
 
     def _additions(self, old: Objects, new: Objects, added: dict[str, Elements]) -> Iterator[bytes]:
-        later = dict(added)
+        after_rules = dict(added)
         for name in new.timeouts.keys() - old.timeouts.keys():
             yield self._message(nft.NEW_OBJECT, _encode_timeouts(name, new.timeouts[name]))
         for name in new.flowtables.keys() - old.flowtables.keys():
@@ -205,7 +205,7 @@ class TableCodec:
                 yield self._message(nft.NEW_SET, nft.SET(name=name + self.suffix) + _encode_set(definition))
                 if definition.flags & SET_ANONYMOUS:
                     # An anonymous set cannot change once a rule uses it, so fill it before the rules.
-                    del later[name]
+                    del after_rules[name]
                     yield from self.add_elements(name, new.elements[name])
         for name, chain in new.chains.items():
             if name not in old.chains:
@@ -219,14 +219,14 @@ class TableCodec:
                 expressions = Nested(_with_suffix(encoded, self.suffix) if self.suffix else encoded)
                 body = nft.RULE(chain=name, expressions=expressions, userdata=_comment(digest(encoded)))
                 yield self._message(nft.NEW_RULE, body, CREATE | NLM_F_APPEND)
-        for name, elements in later.items():
+        for name, elements in after_rules.items():
             yield from self.add_elements(name, elements)
 
     def _ranges(self, kind: int, having: Objects, lacking: Objects) -> Iterator[bytes]:
         """Encode a message of this `kind` for the ranges that are in `having` and not in `lacking`."""
         for name, ranges in having.ranges.items():
             items = ranges.items() - lacking.ranges.get(name, {}).items()
-            yield from self._listed(
+            yield from self._element_messages(
                 kind, name, [_element(first, value, last) for (first, last), value in items]
             )
 
@@ -240,12 +240,14 @@ class TableCodec:
 
         `seconds` must be the timeout of the rule that renews them: see `nft_expressions.keep_in`.
         """
-        full = seconds * 1000
+        timeout_ms = seconds * 1000
         items = [
-            _element(key, value, timeout=full.to_bytes(8), expiration=min(left, full).to_bytes(8))
-            for key, value, left in elements
+            _element(
+                key, value, timeout=timeout_ms.to_bytes(8), expiration=min(ms_left, timeout_ms).to_bytes(8)
+            )
+            for key, value, ms_left in elements
         ]
-        return self._listed(nft.NEW_ELEMENT, name, items)
+        return self._element_messages(nft.NEW_ELEMENT, name, items)
 
     def add_counters(self, name: str, counters: Mapping[bytes, Sequence[int]]) -> Iterator[bytes]:
         """Encode elements of a set with their packets and bytes."""
@@ -253,7 +255,7 @@ class TableCodec:
         for key, (packets, octets) in counters.items():
             values = nft.EXPRESSIONS["counter"](packets=packets.to_bytes(8), bytes=octets.to_bytes(8))
             items.append(_element(key, b"", expr=nft.EXPRESSION(name="counter", data=values)))
-        return self._listed(nft.NEW_ELEMENT, name, items)
+        return self._element_messages(nft.NEW_ELEMENT, name, items)
 
     def delete_elements(self, name: str, keys: Iterable[bytes]) -> Iterator[bytes]:
         return self._elements(nft.DELETE_ELEMENT, name, dict.fromkeys(keys, MEMBER))
@@ -267,9 +269,9 @@ class TableCodec:
         # key between them. Written with `map`, this needs no Python call for an element whose bytes are
         # cached.
         frames = map(_around_key, map(len, elements), elements.values())
-        return self._listed(kind, name, list(map(bytes.join, elements, frames)))
+        return self._element_messages(kind, name, list(map(bytes.join, elements, frames)))
 
-    def _listed(self, kind: int, name: str, items: Sequence[bytes]) -> Iterator[bytes]:
+    def _element_messages(self, kind: int, name: str, items: Sequence[bytes]) -> Iterator[bytes]:
         for start in range(0, len(items), MAX_ELEMENTS):
             elements = Nested(b"".join(items[start : start + MAX_ELEMENTS]))
             body = nft.ELEMENTS(set=name + self.suffix, elements=elements)

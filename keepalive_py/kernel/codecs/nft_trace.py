@@ -97,7 +97,7 @@ def tracing(
             by_address += _select(key, client)
         else:
             by_mark += _select(key, client)
-    table.chains["select"] = Chain((*map(_skip_noted, families), *by_address))
+    table.chains["select"] = Chain((*map(_skip_selected, families), *by_address))
     if by_mark:
         for hook in (Hooks.TRACE_MARK, Hooks.TRACE_MARK_IN):
             table.chains[f"marked_{hook.number}"] = Chain(tuple(by_mark), hook)
@@ -140,20 +140,20 @@ def _add_sampling(table: Objects, family: Family) -> None:
     table.sets[f"clients{digit}"] = Set(source, flags=SET_DYNAMIC, size=MAX_CONNECTIONS)
     note = rule.only(family) + rule.load(*source) + rule.count_in(f"translated{digit}")
     table.chains[f"translated{digit}"] = Chain((note,))
-    for name, end in ((f"requests{digit}", source), (f"answers{digit}", target)):
-        excess = rule.load(*end) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
+    for name, endpoint in ((f"requests{digit}", source), (f"answers{digit}", target)):
+        excess = rule.load(*endpoint) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
         sample = (rule.only(family) + excess + rule.ACCEPT, START_TRACING)
-        table.chains[name] = Chain((_trace_fin(family), *sample) if end is source else sample)
+        table.chains[name] = Chain((_trace_fin(family), *sample) if endpoint is source else sample)
 
 
-def _skip_noted(family: Family) -> bytes:
+def _skip_selected(family: Family) -> bytes:
     """Return the rule that skips clients which are already selected.
 
     A SYN passes two hooks and may be retransmitted, but its connection must count only once for the rate
     limit.
     """
-    is_noted = rule.load(*SOURCE_FIELDS[family]) + rule.is_in(f"clients{nft.DIGIT[family]}")
-    return rule.only(family) + is_noted + rule.RETURN
+    is_selected = rule.load(*SOURCE_FIELDS[family]) + rule.is_in(f"clients{nft.DIGIT[family]}")
+    return rule.only(family) + is_selected + rule.RETURN
 
 
 def _select(key: ServiceKey, client: Address | None) -> Iterator[bytes]:
@@ -184,12 +184,12 @@ def _follow(family: Family) -> Iterator[bytes]:
     digit = nft.DIGIT[family]
     source = SOURCE_FIELDS[family]
     target = TARGET_FIELDS[family]
-    for end, known, chain in (
+    for endpoint, known, chain in (
         (source, "clients", "requests"),
         (target, "clients", "answers"),
         (target, "translated", "answers"),
     ):
-        yield rule.only(family) + rule.load(*end) + rule.is_in(known + digit) + rule.jump(chain + digit)
+        yield rule.only(family) + rule.load(*endpoint) + rule.is_in(known + digit) + rule.jump(chain + digit)
     protocol, *type_and_code = TOO_BIG[family]
     is_too_big = rule.only(family) + rule.of_protocol(protocol)
     for offset, value in enumerate(type_and_code):
@@ -289,14 +289,14 @@ def _header(network: bytes, transport: bytes) -> Header | None:
         return None
     has_ports = protocol in tuple(Protocol) and len(transport) >= 4
     ports = struct.unpack_from(">HH", transport) if has_ports else (0, 0)
-    ends = Endpoint(ip_address(source), ports[0]), Endpoint(ip_address(target), ports[1])
+    endpoints = Endpoint(ip_address(source), ports[0]), Endpoint(ip_address(target), ports[1])
     if protocol != Protocol.TCP or len(transport) < 14:
-        return Header(protocol, *ends, hops, length)
+        return Header(protocol, *endpoints, hops, length)
     sequence, acknowledged, offset, flags = struct.unpack_from(">4xIIBB", transport)
     tcp_header = 4 * (offset >> 4)
     ip_header = 4 * (network[0] & 15) if version == 4 else 0  # the length of IPv6 excludes its header
     headers = ip_header + tcp_header
-    return Header(protocol, *ends, hops, length, flags, sequence, acknowledged, max(length - headers, 0))
+    return Header(protocol, *endpoints, hops, length, flags, sequence, acknowledged, max(length - headers, 0))
 
 
 class Trace:
@@ -352,20 +352,20 @@ class Traces:
 
         Without `may_begin`, packets that are first seen now are not added to `all`.
         """
-        is_own = event.table == self._table
+        is_our_table = event.table == self._table
         trace = self._by_packet.get(event.packet)
         # The kernel derives `event.packet` from a buffer and a connection, so later packets reuse the number.
         # A new packet is recognized otherwise: the event of the rule that switches tracing on has a header
         # only if the packet was not being traced before.
-        if is_own and event.header and event.chain.startswith(("requests", "answers", "errors")):
+        if is_our_table and event.header and event.chain.startswith(("requests", "answers", "errors")):
             trace = Trace(event.header, now)
             if may_begin:
                 self.all.append(trace)
-        elif is_own and event.header and event.chain.startswith(("first_ingress", "first_prerouting")):
+        elif is_our_table and event.header and event.chain.startswith(("first_ingress", "first_prerouting")):
             # The number changes when the packet moves from a port to its bridge, bond or VLAN. So find the
             # trace by the packet's headers.
             trace = next((recent for recent in self._recent() if recent.last == event.header), None)
-        elif is_own and event.header and event.chain == "first_output":
+        elif is_our_table and event.header and event.chain == "first_output":
             # IPVS takes a packet at input and sends it through output, possibly in a new buffer.
             trace = trace if trace and trace.is_taken_at_input else self._copied()
         if trace is None:
@@ -375,7 +375,7 @@ class Traces:
         trace.events.append(event)
         trace.last = event.header or trace.last
         position = "_".join(event.chain.split("_")[:2])  # "first_ingress_3" becomes "first_ingress"
-        if is_own and position.startswith(("first_", "last_")) and trace.places[-1:] != [position]:
+        if is_our_table and position.startswith(("first_", "last_")) and trace.places[-1:] != [position]:
             trace.places.append(position)
             if position == "last_prerouting":
                 trace.routed = trace.last

@@ -218,7 +218,7 @@ class ConnectionTable:
         5-tuples are malformed.
         """
         answers = self._request(
-            partial(changes.find, size=address_size), tuples, FIVE_TUPLES[address_size].size
+            partial(changes.find, address_size=address_size), tuples, FIVE_TUPLES[address_size].size
         )
         entries = (answer.payload[NETFILTER.size :] for _, answer in answers if answer.type != NLMSG_ERROR)
         return self._entries_from_rows(
@@ -292,7 +292,9 @@ class ConnectionTable:
         """
         length = RECORDS[address_size].size
         timeout = self.timeouts.copy
-        create = partial(changes.create, size=address_size, timeout=timeout, expiry=int(self.now()) + timeout)
+        create = partial(
+            changes.create, address_size=address_size, timeout=timeout, expiry=int(self.now()) + timeout
+        )
         answers = self._request(create, records, length, timestamps)
         errors = {index: outcome(message).errno for index, message in answers}
         if self._offsets:
@@ -315,7 +317,7 @@ class ConnectionTable:
         opened."""
         tuples = extract_client_tuples(records)
         answers = self._request(
-            partial(changes.find, size=address_size), b"".join(tuples), FIVE_TUPLES[address_size].size
+            partial(changes.find, address_size=address_size), b"".join(tuples), FIVE_TUPLES[address_size].size
         )
         items = []
         for index, answer in answers:
@@ -351,7 +353,7 @@ class ConnectionTable:
         """Give these copies their full time again."""
         timeout = self.timeouts.copy
         prolong = partial(
-            changes.prolong, size=address_size, timeout=timeout, expiry=int(self.now()) + timeout
+            changes.prolong, address_size=address_size, timeout=timeout, expiry=int(self.now()) + timeout
         )
         # This fails for an entry that has ended meanwhile, or has no room for labels.
         self._request_ignoring_errors(prolong, records, RECORDS[address_size].size, timestamps)
@@ -359,7 +361,7 @@ class ConnectionTable:
     def restamp(self, connections: TimedRecords) -> None:
         """Write these timestamps into the labels of the entries."""
         for address_size, records in group_records(connections):
-            restamp = partial(changes.restamp, size=address_size)
+            restamp = partial(changes.restamp, address_size=address_size)
             timestamps = [connections[record] for record in records]
             self._request_ignoring_errors(restamp, b"".join(records), RECORDS[address_size].size, timestamps)
 
@@ -368,7 +370,7 @@ class ConnectionTable:
         the 5-tuples are malformed."""
         # This fails for an entry that has ended already.
         self._request_ignoring_errors(
-            partial(changes.delete, size=address_size), tuples, FIVE_TUPLES[address_size].size
+            partial(changes.delete, address_size=address_size), tuples, FIVE_TUPLES[address_size].size
         )
 
     def _request_ignoring_errors(
