@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.health.service_state import ServerState, ServiceState, Tier
@@ -27,6 +27,11 @@ def service_keys(vs: VirtualServer, config: Config) -> Iterator[ServiceKey]:
     return (slot.service.key for slot in islice(slots(vs, config), MAX_KEYS))
 
 
+class SynCounts(NamedTuple):
+    arrived: int
+    sent: int
+
+
 class Totals:
     """Sums the handshakes of each server, and compares the SYNs that arrive with those that leave.
 
@@ -40,7 +45,7 @@ class Totals:
         self._members = members
         self.begun = Counter[ServerState]()
         self.completed = Counter[ServerState]()
-        self.lost: dict[ServiceState, tuple[int, int]] = {}
+        self.lost: dict[ServiceState, SynCounts] = {}
         # The totals of arrived and sent SYNs at the last comparison of each service.
         self._compared: dict[ServiceState, tuple[int, int]] = {}
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
@@ -97,15 +102,16 @@ class Totals:
         sent = total_sent - sent_before
         is_open = service.usable and not service.closed and service.reported_tier is not Tier.SORRY
         # A negative difference means that the kernel's counters were reset. It only sets a new baseline.
-        if is_open and 0 <= arrived < MIN_SYNS and self._suspects.get(service, 0) < MAX_IDLE_READINGS:
-            # Too few SYNs: wait for more.
+        needs_more_syns = is_open and 0 <= arrived < MIN_SYNS
+        if needs_more_syns and self._suspects.get(service, 0) < MAX_IDLE_READINGS:
             if service in self._suspects:
                 self._suspects[service] += 1
             return
         self._compared[service] = (total_arrived, total_sent)
-        if is_open and arrived >= MIN_SYNS and 0 <= 2 * sent < arrived:
+        most_are_lost = arrived >= MIN_SYNS and 0 <= 2 * sent < arrived
+        if is_open and most_are_lost:
             if service in self._suspects or service in self.lost:
-                self.lost[service] = arrived, sent
+                self.lost[service] = SynCounts(arrived, sent)
             self._suspects[service] = 0
         else:
             self._suspects.pop(service, None)

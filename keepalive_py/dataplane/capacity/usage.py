@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sessions.port_usage import AddressUsage
@@ -11,6 +11,13 @@ from keepalive_py.sessions.port_usage import AddressUsage
 CONNTRACK: Final = "conntrack"
 PORTS: Final = "local_ports"
 TREND_TIME: Final = 5.0  # s
+
+
+class _ResourceRow(NamedTuple):
+    name: str
+    where: str
+    used: int
+    limit: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,11 +36,11 @@ class Usage:
 
     def resources(self) -> list[dict[str, Any]]:
         """Return conntrack and the fullest local address for the status, the tighter one first."""
-        rows = [(CONNTRACK, "", self.entries, self.limit)] if self.limit else []
+        rows = [_ResourceRow(CONNTRACK, "", self.entries, self.limit)] if self.limit else []
         if self.addresses:
             fullest = self.addresses[0]
             where = f"{fullest.address} to {fullest.busiest}"
-            rows.append((PORTS, where, fullest.busiest_sessions, fullest.ports))
+            rows.append(_ResourceRow(PORTS, where, fullest.busiest_sessions, fullest.ports))
         return [
             {
                 "resource": name,
@@ -42,28 +49,33 @@ class Usage:
                 "limit": limit,
                 "used_ratio": round(used / limit, 4),
             }
-            for name, where, used, limit in sorted(rows, key=lambda row: -row[2] / row[3])
+            for name, where, used, limit in sorted(rows, key=lambda row: -row.used / row.limit)
         ]
+
+
+class _Reading(NamedTuple):
+    at: float
+    usage: Usage
 
 
 class Trend:
     """The readings of the last TREND_TIME seconds, and the one before them."""
 
     def __init__(self) -> None:
-        self._readings = deque[tuple[float, Usage]]()
+        self._readings = deque[_Reading]()
 
     @property
     def latest(self) -> Usage:
-        return self._readings[-1][1] if self._readings else Usage()
+        return self._readings[-1].usage if self._readings else Usage()
 
     @property
     def previous(self) -> Usage:
         """The reading before the latest one, or the only one."""
-        return self._readings[-2][1] if len(self._readings) > 1 else self.latest
+        return self._readings[-2].usage if len(self._readings) > 1 else self.latest
 
     def add(self, now: float, usage: Usage) -> None:
-        self._readings.append((now, usage))
-        while len(self._readings) > 2 and now - self._readings[1][0] >= TREND_TIME:
+        self._readings.append(_Reading(now, usage))
+        while len(self._readings) > 2 and now - self._readings[1].at >= TREND_TIME:
             self._readings.popleft()
 
     def ratio_after(self, resource: str, seconds: float) -> float:

@@ -50,18 +50,17 @@ class Statistics:
         totals = _read_totals(kernel, table)
         self._update_rates(totals)
         if not servers:
-            result = {}
-            for key in table:
-                kind = kind_of(key)
-                name = (kind.name, kind.encode(key))
-                counters = Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS))
-                result[key] = ServiceCounters(counters, {})
-            return result
+            return {key: ServiceCounters(self._service_totals(key, totals), {}) for key in table}
         counts = self._exact if is_exact else self._estimated
         counts.update(table)
         return {
             service.entry.service.key: self._of_service(kernel, service, totals, counts) for service in placed
         }
+
+    def _service_totals(self, key: ServiceKey, totals: Totals) -> Counters:
+        kind = kind_of(key)
+        name = (kind.name, kind.encode(key))
+        return Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS))
 
     def _update_rates(self, totals: Totals) -> None:
         now = time.monotonic()

@@ -61,16 +61,19 @@ def contents_of(listing: Listing) -> Contents:
                 listing.remove(expected)
                 contents.services[placed.entry.service.key] = placed
 
-    # Whatever is left, apart from the frame and the groups' sets, belongs to no service.
-    orphans = contents.orphans
+    _collect_orphans(listing, shared, groups, contents.orphans)
+    _drop_services_with_foreign_slots(contents)
+    return contents
+
+
+def _collect_orphans(listing: Listing, shared: Objects, groups: set[str], orphans: Objects) -> None:
+    """Add to `orphans` whatever remains in the listing, apart from the frame and the groups' sets."""
     orphans.chains = {name: Chain(()) for name in listing.chains if name not in shared.chains}
     for name, elements in listing.sets.items():
         if name not in shared.sets and name not in groups:
             orphans.sets[name] = Set(())
         elif elements:
             orphans.elements[name] = elements
-    _drop_services_with_foreign_slots(contents)
-    return contents
 
 
 def _with_persistence_layout(placed: PlacedService, listing: Listing) -> PlacedService:

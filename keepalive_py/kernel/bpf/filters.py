@@ -51,12 +51,9 @@ def interfaces() -> list[Interface]:
     for link in links:
         is_member = link.get_attr("IFLA_MASTER") is not None and not _is_in_vrf(link)
         kind = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_KIND")
-        if (
-            not link["flags"] & IFF_UP
-            or link["flags"] & IFF_LOOPBACK
-            or is_member
-            or kind in ("vlan", "dummy", "vrf")
-        ):
+        is_up = link["flags"] & IFF_UP
+        is_excluded_kind = link["flags"] & IFF_LOOPBACK or kind in ("vlan", "dummy", "vrf")
+        if not is_up or is_member or is_excluded_kind:
             continue
         if link["ifi_type"] in (ETHERNET, *WITHOUT_HEADER):
             usable.append(
