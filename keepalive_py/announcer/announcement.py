@@ -1,7 +1,7 @@
 """Everything that a node announces: its virtual addresses and its local routes. Pure.
 
 With FULLNAT, real servers send their answers to a *local address* of the node. The *local routes* attract
-these answers, and the node *takes answers* while it announces them.
+these answers.
 
 The local routes are announced while the node may open or forward a FULLNAT connection: from before the first
 virtual address is announced until the last one is withdrawn. They also stay in two more cases:
@@ -76,11 +76,11 @@ class Announcement:
 
     vips: Mapping[Address, VipState] = field(default_factory=dict)
     local: LocalRoutes = field(default_factory=LocalRoutes)
-    takes_answers: bool = False  # whether the `local` routes are announced
+    has_local_routes: bool = False  # whether the `local` routes are announced
 
     def missing_ranges(self, exported: Collection[Route]) -> list[Network]:
         """Return the ranges that the node announces, and that these routes do not cover."""
-        ranges = self.local.ranges if self.takes_answers else ()
+        ranges = self.local.ranges if self.has_local_routes else ()
         return [prefix for prefix in ranges if not self.local.covering(prefix, exported)]
 
     def exports(self, exported: Iterable[Route] = ()) -> dict[Route, bool]:
@@ -92,12 +92,14 @@ class Announcement:
         wanted: dict[Route, bool] = {address: state in VISIBLE for address, state in self.vips.items()}
         exported = set(exported)
         for prefix in self.local.all:
-            covering = self.local.covering(prefix, exported) if self.takes_answers else []
-            wanted |= dict.fromkeys(covering or [route_of(prefix)], self.takes_answers)
+            covering = self.local.covering(prefix, exported) if self.has_local_routes else []
+            wanted |= dict.fromkeys(covering or [route_of(prefix)], self.has_local_routes)
         # The routing daemon's file may have the local routes of a family before the first service of that
-        # family needs them. While the node takes answers, such routes are not counted as wrong.
+        # family needs them. While the local routes are announced, such routes are not counted as wrong.
         used = {prefix.version for prefix in self.local.own}
-        ranges = [prefix for prefix in self.local.ranges if prefix.version in used or not self.takes_answers]
+        ranges = [
+            prefix for prefix in self.local.ranges if prefix.version in used or not self.has_local_routes
+        ]
         for route in exported - wanted.keys():
             if any(_contains(prefix, ip_network(route)) for prefix in ranges):
                 wanted[route] = False
@@ -162,7 +164,7 @@ def decide(
     blocked: Collection[Address],
     local: LocalRoutes,
     *,
-    took_answers: bool,
+    had_local_routes: bool,
 ) -> Announcement:
     """Return the announcement: the states of the `vips`, and whether the local routes go with them.
 
@@ -173,7 +175,7 @@ def decide(
     - Any other address gets its traffic without the announcer. It counts unless it is in `blocked`, the
       addresses for which this host cannot forward.
 
-    If no address counts but a fitness is still unknown, the routes stay as they were (`took_answers`).
+    If no address counts but a fitness is still unknown, the routes stay as they were (`had_local_routes`).
     """
 
     def can_serve(address: Address | None) -> Tristate:
@@ -184,5 +186,5 @@ def decide(
         return fitness.get(address, Tristate.UNKNOWN)
 
     answers = set(map(can_serve, local.users))
-    is_kept = took_answers and Tristate.UNKNOWN in answers
+    is_kept = had_local_routes and Tristate.UNKNOWN in answers
     return Announcement(vips, local, is_kept or Tristate.YES in answers)

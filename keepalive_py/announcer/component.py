@@ -114,16 +114,16 @@ class Announcer(Component):
         block = block_of(config)
         # A reload that changes only real servers removes no address.
         if self.task is not None and self.task.vips.pool_change_to(config) is None:
-            kept = set() if block is None else set(vips_of(config, block))
+            remaining = set() if block is None else set(vips_of(config, block))
             adopted = self.task.addresses.adopted
             if adopted:
                 # An adopted address, one that the host itself had added, is not withdrawn while it keeps its
                 # virtual servers. It is given back to the host instead.
-                kept |= adopted & served_addresses(config)
-            await self.task.withdraw_except(kept)
+                remaining |= adopted & served_addresses(config)
+            await self.task.withdraw_except(remaining)
             # Freeze the status of the services, because the reload replaces them before `configure` is
             # called.
-            self.task.vips.hold()
+            self.task.vips.freeze_services()
 
     async def configure(self, config: Config) -> None:
         self._config = config
@@ -283,8 +283,10 @@ class AnnouncerTask:
             block, reporter, source.clock, lambda: self.vips.announcement, self.wake, open_client
         )
         client = self.routing.client
-        gap = client is not None and client.delete_before_add
-        self.addresses = VipAddresses(kernel, block, reporter, drift, source.clock, delete_before_add=gap)
+        delete_before_add = client is not None and client.delete_before_add
+        self.addresses = VipAddresses(
+            kernel, block, reporter, drift, source.clock, delete_before_add=delete_before_add
+        )
         self._probe = NetworkProbe(ask_host, on_change=self.wake)
         self._clock = source.clock
         self._kernel = kernel
@@ -292,9 +294,10 @@ class AnnouncerTask:
         self._rule_requests: list[Problem] = []
         self._written_status: dict[str, Any] = {}
         self._status_write: disk.Job[None] | None = None
-        # `_wake` requests an evaluation. `_changed` is set when an evaluation has changed the announcement.
-        self._wake = asyncio.Event()
-        self._changed = asyncio.Event()
+        # `_needs_evaluation` requests an evaluation. `_announcement_changed` is set when an evaluation has
+        # changed the announcement.
+        self._needs_evaluation = asyncio.Event()
+        self._announcement_changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
@@ -368,7 +371,7 @@ class AnnouncerTask:
         self.wake()
 
     def wake(self) -> None:
-        self._wake.set()
+        self._needs_evaluation.set()
 
     def export_of(self, address: Address) -> Export:
         """Return what is known of the route to an address that the node does not announce."""
@@ -424,14 +427,14 @@ class AnnouncerTask:
             await self.withdraw_except(())
         before = self.vips.announcement
         self.vips.stop(keep_table=keep_table)
-        if before.takes_answers and not self.vips.announcement.takes_answers:
+        if before.has_local_routes and not self.vips.announcement.has_local_routes:
             await self.addresses.update(self.vips.announcement, self.routing.settings.own_addresses)
             with log.guard("the routing monitor"):
                 await self.routing.wait_withdrawn(map(route_of, before.local.all), "local routes")
 
-    async def withdraw_except(self, kept: Collection[Address]) -> None:
+    async def withdraw_except(self, remaining: Collection[Address]) -> None:
         """Drain and withdraw all other addresses, and wait until the routing daemon confirms it."""
-        withdrawn = [address for address in self.vips.policies if address not in kept]
+        withdrawn = [address for address in self.vips.policies if address not in remaining]
         if not withdrawn:
             return
         self.vips.withdraw(withdrawn)
@@ -444,20 +447,20 @@ class AnnouncerTask:
     async def _wait_invisible(self, addresses: Collection[Address]) -> None:
         """Wait until none of the addresses is in a state whose route is exported."""
         while self.vips.any_visible(addresses):
-            self._changed.clear()
+            self._announcement_changed.clear()
             self.wake()
-            await self._changed.wait()
+            await self._announcement_changed.wait()
 
     async def _run(self) -> None:
         while True:
-            self._wake.clear()
+            self._needs_evaluation.clear()
             # After an exception, the addresses stay where they are, and the next round tries again.
             with log.attempt("the announcer"):
                 await self._evaluate()
             delay = self.vips.next_deadline() - self._clock()
             delay = min(max(delay, MIN_EVALUATION_INTERVAL), MAX_EVALUATION_INTERVAL)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._wake.wait(), delay)
+                await asyncio.wait_for(self._needs_evaluation.wait(), delay)
 
     async def _evaluate(self) -> None:
         with self.reporter.report_errors("count connections"):
@@ -476,7 +479,7 @@ class AnnouncerTask:
         ):
             await self.addresses.update(self.vips.announcement, router.own_addresses)
         if has_changed:
-            self._changed.set()
+            self._announcement_changed.set()
             self._node.on_change()
             self.routing.poll_soon()
         await self._probe.follow(self.vips.probe_targets)

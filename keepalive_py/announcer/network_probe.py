@@ -72,7 +72,7 @@ def targets_of(config: Config, ranges: Sequence[Network]) -> ProbeTargets | None
 async def host_answers(target: Endpoint, sources: Sequence[Address]) -> bool:
     """Return whether another host accepts or refuses a connection. It comes from the first of `sources` that
     this node has, and otherwise from the address that the kernel chooses."""
-    if _is_own(target.address):
+    if _is_local_address(target.address):
         return False
     family = family_of(target.address)
     address = (str(target.address), target.port)
@@ -91,12 +91,12 @@ async def host_answers(target: Endpoint, sources: Sequence[Address]) -> bool:
 
 def _bind_first(connection: socket.socket, sources: Sequence[Address]) -> None:
     for source in sources:
-        if _is_own(source):
+        if _is_local_address(source):
             connection.bind((str(source), 0))
             return
 
 
-def _is_own(address: Address) -> bool:
+def _is_local_address(address: Address) -> bool:
     """Return whether this node has the address. Nothing is sent.
 
     Connecting a UDP socket makes the kernel choose a source address, which equals the destination only for an

@@ -40,7 +40,8 @@ class OwnSessions:
         self.restored: set[str] = set()
         self.names: set[str] = set()  # the sessions for any route
         self._named: set[str] = set()  # the sessions of the block's peers and uplinks
-        self._carried: dict[Group, set[str]] = {}  # the sessions that have ever exported a route of a group
+        # The sessions that have ever exported a route of a group.
+        self._past_carriers: dict[Group, set[str]] = {}
         self._by_route: dict[Route, set[str]] = {}
 
     def of(self, route: Route) -> Collection[str]:
@@ -58,7 +59,7 @@ class OwnSessions:
             groups.setdefault(self._group_of(route), []).append(route)
         for group, members in groups.items():
             carrying = {name for name, sent in exports.items() if any(route in sent for route in members)}
-            self._carried.setdefault(group, set()).update(carrying)
+            self._past_carriers.setdefault(group, set()).update(carrying)
             if carrying:
                 self.restored -= exports.keys()
         self._by_route = {}
@@ -66,10 +67,10 @@ class OwnSessions:
         self.names = set() if groups else self.restored & sessions.keys()
         for group, members in groups.items():
             family = members[0].version
-            able = [session for session in sessions.values() if family in session.families]
-            names = self._choose(group, family, able)
-            if not names and not any(session.established for session in able):
-                names = {session.name for session in able}
+            capable = [session for session in sessions.values() if family in session.families]
+            names = self._sessions_for(group, family, capable)
+            if not names and not any(session.established for session in capable):
+                names = {session.name for session in capable}
             self._by_route.update(dict.fromkeys(members, names))
             self.names |= names
 
@@ -79,39 +80,41 @@ class OwnSessions:
                 return prefix
         return route.version
 
-    def _choose(self, group: Group, family: int, able: Collection[Session]) -> set[str]:
-        """Return the sessions for a group. `able` are all sessions that can carry its family."""
-        used = (self._carried[group] | self.restored) & {session.name for session in able}
+    def _sessions_for(self, group: Group, family: int, capable: Collection[Session]) -> set[str]:
+        """Return the sessions for a group. `capable` are all sessions that can carry its family."""
+        carriers = (self._past_carriers[group] | self.restored) & {session.name for session in capable}
         peers: set[str] = set()
         for peer in self.block.peers:
-            peers |= _sessions_to(peer.address, "", family, able)
+            peers |= _sessions_to(peer.address, "", family, capable)
         if peers:
             self._named |= peers
-            return used - peers if self._is_for_servers(group, peers) else peers
+            return carriers - peers if self._is_for_server_routers(group, peers) else peers
 
         by_uplink = [
-            _sessions_to(uplink.neighbour, uplink.interface, family, able) for uplink in self.block.uplinks
+            _sessions_to(uplink.neighbour, uplink.interface, family, capable) for uplink in self.block.uplinks
         ]
-        linked = set[str]().union(*by_uplink)
-        self._named |= linked
-        if self._goes_elsewhere(group, linked) or self._is_for_servers(group, linked):
-            return used - linked
+        on_uplinks = set[str]().union(*by_uplink)
+        self._named |= on_uplinks
+        if self._bypasses_uplinks(group, on_uplinks) or self._is_for_server_routers(group, on_uplinks):
+            return carriers - on_uplinks
         if by_uplink and all(by_uplink):  # each uplink has a session
-            return linked
-        return linked | used
+            return on_uplinks
+        return on_uplinks | carriers
 
-    def _is_for_servers(self, group: Group, switches: set[str]) -> bool:
+    def _is_for_server_routers(self, group: Group, switches: set[str]) -> bool:
         """Return whether these are local routes that only other sessions than those of the switches carry."""
-        carried = self._carried[group]
+        carried = self._past_carriers[group]
         return not isinstance(group, Network) and bool(carried) and not carried & switches
 
-    def _goes_elsewhere(self, group: Group, linked: set[str]) -> bool:
-        """Return whether the uplinks' sessions (`linked`) have carried another prefix, and only other
+    def _bypasses_uplinks(self, group: Group, on_uplinks: set[str]) -> bool:
+        """Return whether the uplinks' sessions (`on_uplinks`) have carried another prefix, and only other
         sessions have carried this one."""
-        carried = self._carried[group]
-        if not isinstance(group, Network) or not carried or carried & linked:
+        carried = self._past_carriers[group]
+        if not isinstance(group, Network) or not carried or carried & on_uplinks:
             return False
-        return any(names & linked for other, names in self._carried.items() if isinstance(other, Network))
+        return any(
+            names & on_uplinks for other, names in self._past_carriers.items() if isinstance(other, Network)
+        )
 
 
 def _sessions_to(

@@ -182,13 +182,13 @@ class VipPolicy:
 
     def _announced(self, observation: VipObservation, now: float) -> None:
         if now >= self._failure_due(self._eligible):
-            self._step_aside(observation, now)
+            self._on_failure(observation, now)
         elif observation.drained:
             self._move(VipState.DRAINING, now)
 
-    def _step_aside(self, observation: VipObservation, now: float) -> None:
+    def _on_failure(self, observation: VipObservation, now: float) -> None:
         """Leave ANNOUNCED after a failure, and start the hold-down."""
-        self._last_withdrawal = Withdrawal(now, self._decayed(now), self._damped)
+        self._last_withdrawal = Withdrawal(now, self._current_penalty(now), self._damped)
         self._hold_until = now + self.timing.hold_down
         # A failure of the real servers adds no penalty. All nodes share these servers, but each would count
         # their failures differently, so damping would only move clients between the nodes.
@@ -244,11 +244,11 @@ class VipPolicy:
 
     def _add_penalty(self, now: float) -> None:
         if self.timing.half_life > 0:
-            self._penalty = charged(self._decayed(now))
+            self._penalty = charged(self._current_penalty(now))
             self._penalty_at = now
             self._damped = self._damped or self._penalty >= SUPPRESS
 
-    def _decayed(self, now: float) -> float:
+    def _current_penalty(self, now: float) -> float:
         if self.timing.half_life <= 0:
             return self._penalty
         return decayed(self._penalty, now - self._penalty_at, self.timing.half_life)

@@ -149,7 +149,7 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
         "server_networks": switch.server_networks,
         "has_bfd": peer.bfd,
         "switch_as": peer.remote_as,
-        "router_id": router_id([switch.router_id, peer.address, _low(peer.address)]),
+        "router_id": router_id([switch.router_id, peer.address, _last_32_bits(peer.address)]),
     }
     return {**common, **switch_values, "families": families, "peers": nodes}
 
@@ -276,6 +276,6 @@ def router_id(candidates: Sequence[Address | None]) -> Address:
     raise ConfigError("a router id needs an IPv4 address: set router_id")
 
 
-def _low(address: Address) -> Address:
+def _last_32_bits(address: Address) -> Address:
     """Return the last 32 bits as an IPv4 address: the router ID of a switch that has only IPv6."""
     return ip_address(int(address) & 0xFFFFFFFF)

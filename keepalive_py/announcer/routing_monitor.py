@@ -92,17 +92,17 @@ class RoutingMonitor:
         self._block = block
         self._reporter = reporter
         self._clock = clock
-        self._announced = announced
+        self._get_announcement = announced
         self._on_session_change = on_session_change
         # Each ExportMonitor delays its findings by `confirm_time`: one the wrong exports, one the wrong
         # lowerings.
-        self._monitor = ExportMonitor(block.confirm_time)
+        self._export_monitor = ExportMonitor(block.confirm_time)
         self._lowering = LoweringChecker()
         self._lowering_monitor = ExportMonitor(block.confirm_time)
         self._poll_now = asyncio.Event()
         self._is_readable = False
         # When the last finished poll began. `export_of` trusts only a poll that began after the withdrawal.
-        self._asked_at = -math.inf
+        self._last_poll_began = -math.inf
         # The exported routes other than host routes, by session. Such a route may cover a virtual address.
         self._exported_networks: dict[str, list[Network]] = {}
         self._settings: RouterSettings | None = None
@@ -132,7 +132,7 @@ class RoutingMonitor:
         """Return what the routing daemon has said about an address since its withdrawal."""
         if self.client is None:
             return Export(ExportState.NOT_VERIFIED, "bgp_announcer names no `routing_daemon` to ask")
-        if self._asked_at < withdrawn_at:
+        if self._last_poll_began < withdrawn_at:
             return Export(ExportState.PENDING)
         if not self._is_readable:
             return Export(ExportState.NOT_VERIFIED, f"{self.name} does not answer")
@@ -165,20 +165,20 @@ class RoutingMonitor:
 
     def missing_ranges(self) -> list[Network]:
         """Return the local ranges that are not exported over the sessions that should carry them."""
-        announcement = self._announced()
+        announcement = self._get_announcement()
         exported: set[Route] = set()
         for name, routes in self.exports.items():
-            exported.update(route for route in routes if self._is_meant_for(route, name))
+            exported.update(route for route in routes if self._should_carry(route, name))
         return announcement.missing_ranges(exported)
 
-    def _is_meant_for(self, route: Route, name: str) -> bool:
+    def _should_carry(self, route: Route, name: str) -> bool:
         names = self.own_sessions.of(route)
         return name in names or not names
 
     def configure(self, block: BgpAnnouncer) -> None:
         self._block = block
         self.own_sessions.block = block
-        self._monitor.timeout = block.confirm_time
+        self._export_monitor.timeout = block.confirm_time
         self._lowering_monitor.timeout = block.confirm_time
 
     def poll_soon(self) -> None:
@@ -193,14 +193,14 @@ class RoutingMonitor:
             try:
                 self._update(*await self._read(self.client))
                 self._is_readable = True
-                self._asked_at = began
+                self._last_poll_began = began
                 if self.exports:  # a routing daemon that is starting may not have read its file yet
                     await self.read_settings()
                 self._reporter.condition.clear(self.name)
                 log.end_failure("the routing monitor")
             except RoutingDaemonError as error:
                 self._is_readable = False
-                self._asked_at = began
+                self._last_poll_began = began
                 self._forget_sessions()
                 text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
                 what = "the routing daemon does not answer, so the addresses may not be announced"
@@ -209,7 +209,7 @@ class RoutingMonitor:
                 self._reporter.condition.report(problem, text)
             except Exception as error:  # a bug must not end the polling
                 log.hold_failure("the routing monitor", error)
-            is_changing = self._monitor.has_pending or self._lowering_monitor.has_pending
+            is_changing = self._export_monitor.has_pending or self._lowering_monitor.has_pending
             interval = FAST_POLL_INTERVAL if is_changing else self._block.poll
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._poll_now.wait(), interval)
@@ -246,7 +246,7 @@ class RoutingMonitor:
             name: [route for route in routes if isinstance(route, Network) and route.prefixlen]
             for name, routes in exports.items()
         }
-        wanted = self._announced().exports(frozenset().union(*exports.values()))
+        wanted = self._get_announcement().exports(frozenset().union(*exports.values()))
         self.own_sessions.note(wanted, self.sessions, exports)
         for session in sessions:
             if session.name not in before or before[session.name].established != session.established:
@@ -264,11 +264,11 @@ class RoutingMonitor:
         # A routing daemon that does not lower routes may or may not export the drain interface. Both are
         # correct, so draining addresses are not compared.
         if not self.settings.lowers_preference:
-            for address, state in self._announced().vips.items():
+            for address, state in self._get_announcement().vips.items():
                 if state is VipState.DRAINING:
                     del wanted[address]
         mismatches = export_mismatches(wanted, self.sessions.values(), self.exports, self.own_sessions.of)
-        new, ended = self._monitor.compare(mismatches, self._clock())
+        new, ended = self._export_monitor.compare(mismatches, self._clock())
         for mismatch in new:
             text = f"{self._title(mismatch.address)} {mismatch}"
             self._reporter.log_event(
@@ -280,16 +280,16 @@ class RoutingMonitor:
             self._reporter.log_event("export_restored", text, vip=mismatch.address)
 
     def _report_lowering(self) -> None:
-        states = self._announced().vips
+        states = self._get_announcement().vips
         self._lowering.note(states, self.exports)
         faults = frozenset[ExportMismatch]()
         if self.settings.lowers_preference:
-            faults = self._certain(list(self._lowering.faults(states, self.sessions, self.exports)))
+            faults = self._reportable_faults(list(self._lowering.faults(states, self.sessions, self.exports)))
         new, _ = self._lowering_monitor.compare(faults, self._clock())
         for fault in new:
             log.condition("lowering_failed", f"VIP {fault}", address=str(fault.address))
 
-    def _certain(self, faults: Collection[ExportMismatch]) -> frozenset[ExportMismatch]:
+    def _reportable_faults(self, faults: Collection[ExportMismatch]) -> frozenset[ExportMismatch]:
         """Return the faults that should be reported.
 
         A session that the block does not name may go to a route collector, which needs no lowering. So its
@@ -306,7 +306,7 @@ class RoutingMonitor:
         return frozenset(certain)
 
     def _title(self, route: Route) -> str:
-        return "VIP" if route in self._announced().vips else "Route"
+        return "VIP" if route in self._get_announcement().vips else "Route"
 
     def problems(self) -> Iterator[Problem]:
         """Yield the signs of a file of the routing daemon that does not fit the configuration."""
@@ -324,8 +324,8 @@ class RoutingMonitor:
                 yield Problem("peer_not_configured", what, f"peer {peer.name}", remedy=remedy)
 
     def _mismatch_problems(self, file_remedy: str) -> Iterator[Problem]:
-        vips = self._announced().vips
-        for mismatch in sorted(self._monitor.reported, key=str):
+        vips = self._get_announcement().vips
+        for mismatch in sorted(self._export_monitor.reported, key=str):
             if mismatch.kind is MismatchKind.STILL_EXPORTED and mismatch.address in vips:
                 what = "the switch still sends clients to this node"
                 remedy = (
@@ -397,6 +397,6 @@ class RoutingMonitor:
             },
             "knows_exports": self._is_readable,
             "has_last_resort": self.settings.lowers_preference,
-            "export_mismatches": sorted(map(str, self._monitor.reported)),
+            "export_mismatches": sorted(map(str, self._export_monitor.reported)),
             "lowering_faults": sorted(map(str, self._lowering_monitor.reported)),
         }

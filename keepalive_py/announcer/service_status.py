@@ -48,9 +48,9 @@ class ServiceStatusReader:
     """Reads the status of the current services, and remembers since when each waits for its first checks.
 
     It keeps the list of services that it was created with, even after a reload has replaced the daemon's
-    list, because each `Target` is an index into that list. Around a reload, the caller calls `note_blocks` on
-    the old reader, creates a new reader, and calls `succeed` on that. The keyword arguments are settings of
-    the block `bgp_announcer`.
+    list, because each `Target` is an index into that list. Around a reload, the caller calls
+    `snapshot_configuration` on the old reader, creates a new reader, and calls `inherit_waiting_times` on
+    that. The keyword arguments are settings of the block `bgp_announcer`.
     """
 
     def __init__(self, source: ServiceSource, *, sorry_counts: bool, initial_check_timeout: float) -> None:
@@ -61,25 +61,25 @@ class ServiceStatusReader:
         self._blocks: dict[ServiceState, VirtualServer] = {}
         self._waiting_since: dict[ServiceState, float] = {}
 
-    def succeed(self, former: ServiceStatusReader) -> None:
+    def inherit_waiting_times(self, previous: ServiceStatusReader) -> None:
         """Take over the waiting times of the services that a reload has left unchanged."""
-        if not former._waiting_since:
+        if not previous._waiting_since:
             return
         for service in self._services:
-            if service in former._waiting_since and former._blocks.get(service) == service.vs:
-                self._waiting_since[service] = former._waiting_since[service]
+            if service in previous._waiting_since and previous._blocks.get(service) == service.vs:
+                self._waiting_since[service] = previous._waiting_since[service]
 
     @property
     def is_current(self) -> bool:
         """Whether the daemon still has the list of services that this reader was created with."""
         return self._services is self._source.services()
 
-    def wait_anew(self, indexes: Collection[int]) -> None:
+    def restart_waiting(self, indexes: Collection[int]) -> None:
         """Restart `initial_check_timeout` for the services at these indexes, which a reload has changed."""
         for index in indexes:
             self._waiting_since.pop(self._services[index], None)
 
-    def note_blocks(self) -> None:
+    def snapshot_configuration(self) -> None:
         """Remember the virtual servers before a reload changes them."""
         self._blocks = {service: service.vs for service in self._waiting_since}
 

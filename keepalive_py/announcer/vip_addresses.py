@@ -86,12 +86,12 @@ class VipAddresses:
             kernel, self._ownership, interfaces, gap=delete_before_add, kept_down=kept_down
         )
         self._interface = block.interface
-        self._exporting = frozenset((block.interface, block.drain_interface))
+        self._exported_interfaces = frozenset((block.interface, block.drain_interface))
         self._hold_interface = block.not_announced_interface
         self._reading = Reading()  # where the kernel had the addresses after the last update
         self._positions: dict[Address, Position] = {}  # where that update wanted them
-        self._reserved: dict[Address, str] = {}  # those that must not be adopted, with the reason
-        self._of_router: set[Address] = set()  # addresses that the routing daemon uses itself
+        self._unadoptable: dict[Address, str] = {}  # those that must not be adopted, with the reason
+        self._router_addresses: set[Address] = set()  # addresses that the routing daemon uses itself
         self._drifted: frozenset[Address] = frozenset()
 
     @property
@@ -101,8 +101,8 @@ class VipAddresses:
     def configure(self, reserved: Mapping[Address, str], served: frozenset[Address]) -> None:
         """Take the addresses that must not be adopted, and the addresses of all virtual servers."""
         self.served = served
-        self._reserved = dict(reserved)
-        self._of_router.clear()
+        self._unadoptable = dict(reserved)
+        self._router_addresses.clear()
         self.needs_update = True
 
     def announced_by_host(self) -> list[Address]:
@@ -111,7 +111,7 @@ class VipAddresses:
 
     def knows_router(self, own_addresses: frozenset[Address]) -> bool:
         """Return whether `update` has already been given all these addresses of the routing daemon."""
-        return own_addresses <= self._of_router
+        return own_addresses <= self._router_addresses
 
     def is_withheld(self, address: Address) -> bool:
         """Return whether an update has tried to withdraw the address, and none has announced it since."""
@@ -119,11 +119,13 @@ class VipAddresses:
 
     def exporting_interfaces(self, address: Address) -> list[str]:
         """Return the interfaces with this address that the routing daemon is meant to export."""
-        return sorted(self._reading.interfaces_of(address) & self._exporting)
+        return sorted(self._reading.interfaces_of(address) & self._exported_interfaces)
 
     def other_interfaces(self, address: Address) -> list[str]:
         """Return the interfaces with this address that are not the announcer's."""
-        return sorted(self._reading.interfaces_of(address) - self._exporting - {self._hold_interface})
+        return sorted(
+            self._reading.interfaces_of(address) - self._exported_interfaces - {self._hold_interface}
+        )
 
     def problems(self) -> Iterator[Problem]:
         if self.error:
@@ -154,7 +156,7 @@ class VipAddresses:
 
     def _immovable_addresses(self) -> Iterator[Problem]:
         """Yield the addresses that are on an exported interface, and that we cannot remove from it."""
-        reserved = self._reserved | router_addresses(self._of_router)
+        reserved = self._unadoptable | router_addresses(self._router_addresses)
         for address in self._positions:
             for name in self.exporting_interfaces(address):
                 is_foreign = name in self._reading.others.get(address, ())
@@ -188,42 +190,42 @@ class VipAddresses:
             if position in VISIBLE_STATES
         }
         local = (await self._kernel.run(self._kernel.links)).get(LOCAL_INTERFACE)
-        return Announcement(vips, takes_answers=local is not None and local.up)
+        return Announcement(vips, has_local_routes=local is not None and local.up)
 
-    async def update(self, announcement: Announcement, of_router: Collection[Address] = ()) -> None:
+    async def update(self, announcement: Announcement, used_by_router: Collection[Address] = ()) -> None:
         """Put every address on the interface of its state, and remove all others of ours.
 
         The local routes are announced before the addresses move, and withdrawn afterwards. If the
         configuration has no local routes, their interface is left as it is, because the routing daemon may
-        still have those of an earlier file. `of_router` are the addresses that the routing daemon uses
+        still have those of an earlier file. `used_by_router` are the addresses that the routing daemon uses
         itself.
         """
         self.needs_update = False
         positions = {address: POSITIONS[state] for address, state in announcement.vips.items()}
         repair = self._drift.repairs()
-        if announcement.takes_answers:
+        if announcement.has_local_routes:
             await self._switch_local_routes(self._kernel.ensure_dummy)
         try:
             if repair:
                 self._log_restored(await self._kernel.run(self._placement.restore_interfaces))
-            self._of_router.update(of_router)
-            await self._place(positions, repair=repair)
+            self._router_addresses.update(used_by_router)
+            await self._move_addresses(positions, repair=repair)
         except (KeepaliveError, OSError) as error:
             self.needs_update = True
             self.error = str(error)
             self._reporter.warn_once("address_update_failed", f"Address update failed: {error}; retrying")
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._kernel.run(self._placement.prepare)
-        if announcement.local.ranges and not announcement.takes_answers:
+        if announcement.local.ranges and not announcement.has_local_routes:
             await self._switch_local_routes(self._kernel.set_down)
 
-    async def _place(self, positions: dict[Address, Position], *, repair: bool) -> None:
+    async def _move_addresses(self, positions: dict[Address, Position], *, repair: bool) -> None:
         """Adopt, give back and move addresses. Raise KeepaliveError, OSError."""
         placement = self._placement
         candidates = self._adoption_candidates(positions)
         await self._reserve_session_addresses(candidates, positions)
-        movable = positions.keys() - self._reserved.keys() - self._of_router
-        await self._give_back(self.served - movable)
+        movable = positions.keys() - self._unadoptable.keys() - self._router_addresses
+        await self._return_to_host(self.served - movable)
         movable_candidates = {(address, name) for address, name in candidates if address in movable}
         placement.adoptable = self._ownership.adopted | movable_candidates
         outcome = await self._kernel.run(placement.place, positions, repair=repair)
@@ -234,12 +236,12 @@ class VipAddresses:
         # Another program has added an address since the previous reading. Run again, so that it is adopted
         # now.
         if self._adoption_candidates(positions) - candidates:
-            await self._place(positions, repair=repair)
+            await self._move_addresses(positions, repair=repair)
             return
         for problem in self._immovable_addresses():
             self._reporter.warn_once("address_misplaced", str(problem))
 
-    async def _give_back(self, addresses: Iterable[Address]) -> None:
+    async def _return_to_host(self, addresses: Iterable[Address]) -> None:
         returned = self.adopted.intersection(addresses)
         if returned:
             await self._kernel.run(self._placement.give_back, returned)
@@ -250,8 +252,8 @@ class VipAddresses:
         """Return each address that another program has put on an exported interface, with that interface."""
         candidates = set()
         for address in addresses:
-            if address not in self._reserved:
-                names = self._reading.others.get(address, frozenset()) & self._exporting
+            if address not in self._unadoptable:
+                names = self._reading.others.get(address, frozenset()) & self._exported_interfaces
                 candidates |= {(address, name) for name in names}
         return candidates
 
@@ -268,9 +270,9 @@ class VipAddresses:
             (address, name) not in self._placement.adoptable
             or positions[address] != self._positions.get(address)
             for address, name in candidates
-            if address not in self._of_router
+            if address not in self._router_addresses
         ):
-            self._of_router |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
+            self._router_addresses |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
 
     async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
         """Set the interface of the local routes up or down with the function `change`.
@@ -287,7 +289,7 @@ class VipAddresses:
     async def remove_all(self, still_served: Iterable[Address] = ()) -> None:
         """Give back the adopted addresses that are `still_served`, and remove all others. Raise
         KeepaliveError, OSError."""
-        await self._give_back(still_served)
+        await self._return_to_host(still_served)
         self._placement.adoptable = self._ownership.adopted
         await self._kernel.run(self._placement.place, {})
         await self._kernel.run(self._kernel.set_down, LOCAL_INTERFACE)

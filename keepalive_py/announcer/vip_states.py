@@ -64,7 +64,7 @@ class VipStates:
         self.new_services = NewServices({})
         # The local routes. `probe_targets` is set while only health checks need these routes, and the result
         # of `network_probe` then decides on them.
-        self._local = LocalRoutes()
+        self._local_routes = LocalRoutes()
         self.probe_targets: ProbeTargets | None = None
         self._probe_result = Tristate.UNKNOWN
         self._has_uplink = False
@@ -74,7 +74,7 @@ class VipStates:
         self._node = node
         self._connections = connections
         self._reporter = reporter
-        # The configuration. `_config` is None from `hold` until the next `configure`.
+        # The configuration. `_config` is None from `freeze_services` until the next `configure`.
         self._block = BgpAnnouncer()
         self._config: Config | None = None
         self._vips: dict[Address, Vip] = {}
@@ -83,17 +83,19 @@ class VipStates:
         # checks.
         self._eligibilities: dict[Address, Eligibility] = {}
         self._starting_since: dict[Address, float] = {}
-        self._leaving: dict[Address, Drain] = {}  # addresses that a stop or reload is withdrawing
-        self._held: dict[Address, list[ServiceStatus]] = {}  # the status of the services, frozen by `hold`
+        self._removal_drains: dict[Address, Drain] = {}  # addresses that a stop or reload is withdrawing
+        # The status of the services, frozen by `freeze_services`.
+        self._frozen_services: dict[Address, list[ServiceStatus]] = {}
         self._work_queue = WorkQueue({})
-        # What `_decide` depends on, for each address: its state, its eligibility, and whether it is damped.
+        # What `_update_announcement` depends on, for each address: its state, its eligibility, and whether it
+        # is damped.
         self._outcomes: dict[Address, tuple[VipState, Tristate, bool]] = {}
-        self._is_decided = False  # `announcement` is up to date
+        self._is_announcement_current = False  # `announcement` is up to date
         # The cache of `status`: its last result, its last argument, and the addresses that were evaluated
         # since.
-        self._rows: dict[str, Any] = {}
-        self._exports: Exports | None = None
-        self._outdated: set[Address] = set()
+        self._status_rows: dict[str, Any] = {}
+        self._status_exports: Exports | None = None
+        self._stale_status_rows: set[Address] = set()
 
     def _status_reader(self) -> ServiceStatusReader:
         return ServiceStatusReader(
@@ -102,24 +104,26 @@ class VipStates:
             initial_check_timeout=self._block.initial_check_timeout,
         )
 
-    def configure(self, config: Config, block: BgpAnnouncer, of_host: Iterable[Address] = ()) -> None:
+    def configure(
+        self, config: Config, block: BgpAnnouncer, announced_by_host: Iterable[Address] = ()
+    ) -> None:
         """Take the addresses of a configuration.
 
         A new address that is announced already keeps that state until it is evaluated. It may have been
-        announced by an earlier daemon, or be among `of_host`, which the host itself has put on the
+        announced by an earlier daemon, or be among `announced_by_host`, which the host itself has put on the
         announcer's interface.
         """
         change = self.pool_change_to(config)
         if change is not None and self._services.is_current:
-            self._services.wait_anew(change.indexes)
+            self._services.restart_waiting(change.indexes)
             self.follow_pools(change)
             return
         self._config = config
-        present = {**dict.fromkeys(of_host, VipState.ANNOUNCED), **self.announcement.vips}
+        present = {**dict.fromkeys(announced_by_host, VipState.ANNOUNCED), **self.announcement.vips}
         self._block = block
-        former = self._services
+        previous = self._services
         self._services = self._status_reader()
-        self._services.succeed(former)
+        self._services.inherit_waiting_times(previous)
         vips = vips_of(config, block, self._source.fwmarks())
         self.new_services.configure(self._vips, vips)
         starting_since = {}
@@ -132,10 +136,10 @@ class VipStates:
         self._vips = vips
         self._work_queue = WorkQueue(self._vips)
         self._outcomes = {}
-        self._exports = None
-        self._local = local_routes_of(config, self._vips)
-        self._leaving.clear()
-        self._held.clear()
+        self._status_exports = None
+        self._local_routes = local_routes_of(config, self._vips)
+        self._removal_drains.clear()
+        self._frozen_services.clear()
         timing = Timing(
             block.announce_after, block.withdraw_after, block.hold_down, block.half_life, block.drain_time
         )
@@ -165,18 +169,18 @@ class VipStates:
         if self._config is not None:
             self._config = change.config
         if change.alters(lambda config: [local_addresses(vs, config) for vs in config.virtual_servers]):
-            self._local = local_routes_of(change.config, self._vips)
-            self._is_decided = False
-        if self._local.ranges and (self.probe_targets or not self.announcement.takes_answers):
-            self._is_decided = False  # the probe needs the new servers
+            self._local_routes = local_routes_of(change.config, self._vips)
+            self._is_announcement_current = False
+        if self._local_routes.ranges and (self.probe_targets or not self.announcement.has_local_routes):
+            self._is_announcement_current = False  # the probe needs the new servers
 
-    def hold(self) -> None:
+    def freeze_services(self) -> None:
         """Freeze the status of the services until the next `configure`, while a reload replaces them.
 
         Changes of uplinks and drains still take effect.
         """
-        self._held = {address: self._services.services(vip) for address, vip in self._vips.items()}
-        self._services.note_blocks()
+        self._frozen_services = {address: self._services.services(vip) for address, vip in self._vips.items()}
+        self._services.snapshot_configuration()
         self._config = None
 
     def _new_policy(self, address: Address, timing: Timing, state: VipState | None) -> VipPolicy:
@@ -189,15 +193,17 @@ class VipStates:
     def withdraw(self, addresses: Iterable[Address]) -> None:
         """Drain these addresses, and keep them withdrawn until the next configuration."""
         drain = Drain(by="keepalive-py", reason="stop or reload", created_at=time.time())
-        self._leaving.update(dict.fromkeys(addresses, drain))
+        self._removal_drains.update(dict.fromkeys(addresses, drain))
 
     def stop(self, *, keep_table: bool) -> None:
         """Decide on the local routes for the time after the daemon has stopped. Nobody will fetch unknown
         connections then, so only addresses that stay in service keep these routes."""
         self._is_stopping = True
         idle = {address for address, policy in self.policies.items() if policy.state not in VISIBLE}
-        self._local = replace(self._local, users=self._local.users - idle if keep_table else frozenset())
-        self._decide()
+        self._local_routes = replace(
+            self._local_routes, users=self._local_routes.users - idle if keep_table else frozenset()
+        )
+        self._update_announcement()
 
     def any_visible(self, addresses: Iterable[Address]) -> bool:
         return any(self.policies[address].state in VISIBLE for address in addresses)
@@ -232,22 +238,29 @@ class VipStates:
         """Change the states that are due, and return whether the announcement has changed. `uplinks`: whether
         each is up. `has_last_resort`: whether the routing daemon can lower the preference of a route."""
         self._has_uplink = not uplinks or any(is_up is not Tristate.NO for is_up in uplinks.values())
-        required = modules(self._block.modules, self._source.module_status)
+        module_states = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(time.time())
         # The inputs that all addresses share. If any of them has changed, all addresses are evaluated.
-        shared = (dict(uplinks), required, has_last_resort, self._node.blockers, drains, dict(self._leaving))
+        shared = (
+            dict(uplinks),
+            module_states,
+            has_last_resort,
+            self._node.blockers,
+            drains,
+            dict(self._removal_drains),
+        )
         chosen = self._work_queue.choose(self._source.take_changed(), shared)
         if len(chosen) == len(self.policies):
-            self._is_decided = False
-        self._outdated.update(chosen)
-        # Each chosen address stays pending until `_evaluate` finds that nothing is due for it. So after an
-        # exception, the remaining addresses are evaluated in the next round.
+            self._is_announcement_current = False
+        self._stale_status_rows.update(chosen)
+        # Each chosen address stays pending until `_evaluate_address` finds that nothing is due for it. So
+        # after an exception, the remaining addresses are evaluated in the next round.
         self._work_queue.pending.update(chosen)
         for address in chosen:
-            self._evaluate(address, uplinks, required, has_last_resort=has_last_resort)
-        return not self._is_decided and self._decide()
+            self._evaluate_address(address, uplinks, module_states, has_last_resort=has_last_resort)
+        return not self._is_announcement_current and self._update_announcement()
 
-    def _decide(self) -> bool:
+    def _update_announcement(self) -> bool:
         """Derive the announcement from the states of the addresses, and return whether it has changed."""
         before = self.announcement
         now = self._source.clock()
@@ -256,43 +269,49 @@ class VipStates:
             if policy.is_damped(now):
                 fitness[address] = Tristate.NO
         self.announcement = decide(
-            self.states(), fitness, self._node.blockers, self._local, took_answers=before.takes_answers
+            self.states(),
+            fitness,
+            self._node.blockers,
+            self._local_routes,
+            had_local_routes=before.has_local_routes,
         )
         # If no address needs the local routes, health checks still may. The network probe then decides, and
         # until it has a result the routes stay as they were.
-        self.probe_targets = None if self.announcement.takes_answers else self._find_probe_targets()
+        self.probe_targets = None if self.announcement.has_local_routes else self._find_probe_targets()
         if self.probe_targets is not None:
-            is_kept = before.takes_answers and self._probe_result is Tristate.UNKNOWN
-            takes_answers = is_kept or self._probe_result is Tristate.YES
-            self.announcement = replace(self.announcement, takes_answers=takes_answers)
-        if self._local.ranges and self.announcement.takes_answers != before.takes_answers:
+            is_kept = before.has_local_routes and self._probe_result is Tristate.UNKNOWN
+            has_local_routes = is_kept or self._probe_result is Tristate.YES
+            self.announcement = replace(self.announcement, has_local_routes=has_local_routes)
+        if self._local_routes.ranges and self.announcement.has_local_routes != before.has_local_routes:
             log.info(f"Local routes are {self._local_state.replace('_', ' ')}")
-        self._is_decided = True
+        self._is_announcement_current = True
         return self.announcement != before
 
     def _find_probe_targets(self) -> ProbeTargets | None:
         """Return None unless the node could forward, and has checks that need the local routes."""
-        can_forward = self._has_uplink and any(user not in self._node.blockers for user in self._local.users)
+        can_forward = self._has_uplink and any(
+            user not in self._node.blockers for user in self._local_routes.users
+        )
         if self._is_stopping or not can_forward:
             return None
         if self._config is None:
             return self.probe_targets
-        return targets_of(self._config, self._local.ranges)
+        return targets_of(self._config, self._local_routes.ranges)
 
     def take_probe_result(self, result: Tristate) -> None:
         if result is not self._probe_result:
             self._probe_result = result
-            self._is_decided = False
+            self._is_announcement_current = False
 
     @property
     def _local_state(self) -> str:
-        return "announced" if self.announcement.takes_answers else "not_announced"
+        return "announced" if self.announcement.has_local_routes else "not_announced"
 
-    def _evaluate(
+    def _evaluate_address(
         self,
         address: Address,
         uplinks: Mapping[str, Tristate],
-        required: Mapping[str, Tristate],
+        module_states: Mapping[str, Tristate],
         *,
         has_last_resort: bool,
     ) -> None:
@@ -300,9 +319,16 @@ class VipStates:
         vip = self._vips[address]
         policy = self.policies[address]
         blocker = self._node.blockers.get(address, "")
-        services = self._held[address] if self._held else self._services.services(vip)
-        awaited = self._awaited(vip)
-        status = VipStatus(self._counting(vip, services), vip.at_least, uplinks, required, blocker, awaited)
+        services = self._frozen_services[address] if self._frozen_services else self._services.services(vip)
+        awaited = self._services_awaiting_checks(vip)
+        status = VipStatus(
+            self._without_unproven_services(vip, services),
+            vip.at_least,
+            uplinks,
+            module_states,
+            blocker,
+            awaited,
+        )
         result = eligibility(status)
         self._eligibilities[address] = result
         # `usable` says whether the address may be the last resort, and is None if there is no such state.
@@ -321,13 +347,13 @@ class VipStates:
         outcome = (policy.state, result.answer, policy.is_damped(now))
         if outcome != self._outcomes.get(address):
             self._outcomes[address] = outcome
-            self._is_decided = False
+            self._is_announcement_current = False
         if has_moved:
             self._log_change(address, before, result, drain)
         elif not awaited and not self.new_services.of(address) and _is_at_rest(policy, services, now):
             self._work_queue.pending.discard(address)
 
-    def _awaited(self, vip: Vip) -> list[str]:
+    def _services_awaiting_checks(self, vip: Vip) -> list[str]:
         """Return the services whose first checks a new address waits for. Once empty, it stays so."""
         since = self._starting_since.get(vip.address)
         if since is None:
@@ -337,12 +363,12 @@ class VipStates:
             del self._starting_since[vip.address]
         return awaited
 
-    def _counting(self, vip: Vip, services: list[ServiceStatus]) -> list[ServiceStatus]:
+    def _without_unproven_services(self, vip: Vip, services: list[ServiceStatus]) -> list[ServiceStatus]:
         """Return the `services` of an address without the new ones that have not worked yet."""
         new = self.new_services.of(vip.address)
         if not new:
             return services
-        if not self._held:
+        if not self._frozen_services:
             for target in vip.targets:
                 if target.name in new and self._services.works(target):
                     self.new_services.note_working(vip.address, target.name)
@@ -351,7 +377,7 @@ class VipStates:
         return [service for name, service in named if name not in left_out]
 
     def _drain_of(self, address: Address) -> Drain | None:
-        return self._leaving.get(address) or self._node.drains.of(address, time.time())
+        return self._removal_drains.get(address) or self._node.drains.of(address, time.time())
 
     def _log_change(
         self, address: Address, before: VipState, result: Eligibility, drain: Drain | None
@@ -360,7 +386,7 @@ class VipStates:
         text = f"VIP {address} {before.value} -> {policy.state.value} ({result})"
         if drain is not None:
             text += f", drained by {drain.by or 'unknown'}" + (f": {drain.reason}" if drain.reason else "")
-        if self._damping(policy):
+        if self._damping_text(policy):
             text += ", damped"
         self._reporter.log_event(f"vip_{policy.state.value}", text, vip=address, reason=result.why.value)
 
@@ -378,7 +404,7 @@ class VipStates:
                 what = f"is not announced ({result.why.value})"
                 remedy = "see keepalive-ctl announcer status"
                 yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
-            elif damping := self._damping(policy):
+            elif damping := self._damping_text(policy):
                 what = "is not announced, because it was withdrawn too often"
                 yield Problem("address_damped", what, f"VIP {address}", damping, DAMPING_REMEDY)
 
@@ -387,11 +413,11 @@ class VipStates:
             what = f"is announced only as the last resort ({result.why.value})"
             remedy = "fix the services that do not work, or set `rule any` in bgp_announcer"
             yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
-        elif damping := self._damping(self.policies[address]):
+        elif damping := self._damping_text(self.policies[address]):
             what = "is announced only as the last resort, because it has failed too often"
             yield Problem("address_damped", what, f"VIP {address}", damping, DAMPING_REMEDY)
 
-    def _damping(self, policy: VipPolicy) -> str:
+    def _damping_text(self, policy: VipPolicy) -> str:
         """Return until when an address is damped, as a text, or ""."""
         now = self._source.clock()
         if policy.state not in (VipState.NOT_ANNOUNCED, VipState.LAST_RESORT) or not policy.is_damped(now):
@@ -402,14 +428,16 @@ class VipStates:
 
     def status(self, exports: Exports) -> dict[str, Any]:
         """Return the addresses as JSON. `exports` are the exported addresses by session."""
-        if exports != self._exports or not self.policies:
-            self._exports = dict(exports)
-            self._rows = {str(address): self._vip_status(address, exports) for address in self.policies}
+        if exports != self._status_exports or not self.policies:
+            self._status_exports = dict(exports)
+            self._status_rows = {
+                str(address): self._vip_status(address, exports) for address in self.policies
+            }
         else:
-            rows = {str(address): self._vip_status(address, exports) for address in self._outdated}
-            self._rows = self._rows | rows
-        self._outdated.clear()
-        return self._rows
+            rows = {str(address): self._vip_status(address, exports) for address in self._stale_status_rows}
+            self._status_rows = self._status_rows | rows
+        self._stale_status_rows.clear()
+        return self._status_rows
 
     def local_status(self, exports: Exports) -> list[dict[str, Any]]:
         return [
@@ -417,16 +445,16 @@ class VipStates:
                 "prefix": str(prefix),
                 "state": self._local_state,
                 "exported_to": sorted(
-                    name for name in exports if self._local.covering(prefix, exports[name])
+                    name for name in exports if self._local_routes.covering(prefix, exports[name])
                 ),
             }
-            for prefix in self._local.all
+            for prefix in self._local_routes.all
         ]
 
     def _vip_status(self, address: Address, exports: Exports) -> dict[str, Any]:
         policy = self.policies[address]
         drain = self._drain_of(address)
-        reasons = [self._damping(policy), str(self._eligibilities.get(address, ""))]
+        reasons = [self._damping_text(policy), str(self._eligibilities.get(address, ""))]
         left_out = self.new_services.left_out(self._vips[address])
         if left_out:
             reasons.append(f"not counted until it has worked once: {', '.join(sorted(left_out))}")

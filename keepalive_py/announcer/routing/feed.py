@@ -62,8 +62,8 @@ class RouteSource:
         links = kernel.links()
         names = {link.ifindex: name for name, link in links.items()}
         draining = {self.interface: False, self.drain_interface: True}
-        takes_answers = LOCAL_INTERFACE in links and links[LOCAL_INTERFACE].up
-        routes = dict.fromkeys(map(route_of, self.local if takes_answers else ()), False)
+        has_local_routes = LOCAL_INTERFACE in links and links[LOCAL_INTERFACE].up
+        routes = dict.fromkeys(map(route_of, self.local if has_local_routes else ()), False)
         for entry in kernel.addresses():
             name = names.get(entry.ifindex, "")
             is_host = entry.length == entry.address.max_prefixlen

@@ -63,7 +63,7 @@ class Client(RoutingDaemonClient):
         # A cache by family: the version of FRR's table, and the answers of `_look_up` for that version. An
         # answer is the communities of a route that the node originates, or None for a route that it has
         # learned.
-        self._known: dict[int, tuple[object, dict[Route, Communities | None]]] = {}
+        self._lookup_cache: dict[int, tuple[object, dict[Route, Communities | None]]] = {}
 
     async def sessions(self) -> list[Session]:
         (summary,) = await self.query("bgpd", "show bgp summary json")
@@ -98,7 +98,7 @@ class Client(RoutingDaemonClient):
         )
         advertised = await parse_in_thread("FRR", lambda: list(map(parse_routes, replies)))
         version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
-        known_version, known = self._known.get(family, (None, {}))
+        known_version, known = self._lookup_cache.get(family, (None, {}))
         if version is None or version != known_version:
             # The table has changed, so the cache is dropped. But the learned routes may be too many to look
             # up again. FRR gives a weight to each route that the node originates, so a cached learned route
@@ -107,7 +107,7 @@ class Client(RoutingDaemonClient):
                 "FRR", lambda: set[Route]().union(*map(parse_weightless, replies))
             )
             known = {route: None for route in weightless & known.keys() if known[route] is None}
-        self._known[family] = version, known
+        self._lookup_cache[family] = version, known
         unknown = list(set[Route]().union(*advertised) - known.keys())
         for start in range(0, len(unknown), BATCH_SIZE):
             known.update(await self._look_up(show, unknown[start : start + BATCH_SIZE]))
@@ -181,11 +181,14 @@ def parse_settings(config: bytes, route_maps: bytes, drain_interface: str) -> Ro
     keeps that ID while a session is established.
     """
     text = config.decode(errors="replace")
-    own = frozenset(filter(None, map(address_or_none, OWN_ADDRESS.findall(text))))
-    by_network = set(map(address_or_none, HOST_NETWORK.findall(text))) - own
-    used = set(CONNECTED.findall(text))
-    lowering = set(_maps_with_rule(route_maps.decode(errors="replace"), drain_interface))
-    return RouterSettings(bool(used) and used <= lowering and not by_network, own)
+    own_addresses = frozenset(filter(None, map(address_or_none, OWN_ADDRESS.findall(text))))
+    network_statements = set(map(address_or_none, HOST_NETWORK.findall(text))) - own_addresses
+    redistributing_maps = set(CONNECTED.findall(text))
+    lowering_maps = set(_maps_with_rule(route_maps.decode(errors="replace"), drain_interface))
+    return RouterSettings(
+        bool(redistributing_maps) and redistributing_maps <= lowering_maps and not network_statements,
+        own_addresses,
+    )
 
 
 def _maps_with_rule(listing: str, interface: str) -> Iterator[str]:

@@ -89,14 +89,14 @@ class Feed(RouteFeed):
                 route = (attributes, as_path)
                 if current.get(address) != route or address in outdated:
                     words = ["origin", origin] if self.source.origin else []
-                    await self._change("add", address, *words, *_words(route))
+                    await self._change("add", address, *words, *_path_arguments(route))
 
     async def _change(self, verb: str, address: Route, *attributes: str) -> None:
         words = ["global", "rib", verb, "-a", f"ipv{address.version}", prefix_of(address)]
         await run([*_command(self.location), *words, *attributes])
 
 
-def _words(route: Path) -> list[str]:
+def _path_arguments(route: Path) -> list[str]:
     attributes, path = route
     values = {
         "community": ",".join(map(format_community, attributes.communities)),
@@ -154,7 +154,7 @@ def parse_routes(reply: Any) -> dict[Route, Preference]:
 
 
 def _preference(path: dict[str, Any]) -> Preference:
-    attributes, as_path = _route(path)
+    attributes, as_path = _parse_path(path)
     local_preference = attributes.local_preference
     return Preference(
         as_path,
@@ -173,7 +173,7 @@ def parse_table(reply: Any, source: RouteSource) -> dict[Route, Path]:
             continue
         for path in paths:
             if isinstance(path, dict) and not _is_learned(path):
-                routes[route] = _route(path)
+                routes[route] = _parse_path(path)
     return routes
 
 
@@ -200,7 +200,7 @@ def _is_learned(path: dict[str, Any]) -> bool:
     return any(address_or_none(path.get(field)) is not None for field in ("neighbor-ip", "peer-address"))
 
 
-def _route(path: dict[str, Any]) -> Path:
+def _parse_path(path: dict[str, Any]) -> Path:
     by_type = {attribute.get("type"): attribute for attribute in path.get("attrs") or ()}
 
     def value(kind: int, name: str) -> Any:

@@ -81,13 +81,13 @@ async def test_a_reload_and_a_failure_have_only_their_own_address_evaluated(mock
     lb = await mock_daemon(CONFIG)
     await lb.advance(20)
     evaluated = set()
-    evaluate = VipStates._evaluate
+    evaluate = VipStates._evaluate_address
 
     def record(self, address, *arguments, **options):
         evaluated.add(str(address))
         evaluate(self, address, *arguments, **options)
 
-    monkeypatch.setattr(VipStates, "_evaluate", record)
+    monkeypatch.setattr(VipStates, "_evaluate_address", record)
     await lb.reload(with_weight(2, 5))
     for port in PORTS:
         lb.fail(f"10.0.0.2:{port}")

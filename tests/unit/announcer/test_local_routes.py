@@ -50,20 +50,21 @@ virtual_server 192.0.2.10 80 {{
 def test_they_follow_the_addresses_of_fullnat_only(state, fitness, before, after):
     local = LocalRoutes((OWN,), (RANGE,), frozenset([A]))
     vips = {A: state, B: VipState.ANNOUNCED}
-    assert decide(vips, {A: fitness, B: YES}, (), local, took_answers=before).takes_answers is after
+    assert decide(vips, {A: fitness, B: YES}, (), local, had_local_routes=before).has_local_routes is after
 
 
 @pytest.mark.parametrize(("blocked", "after"), [((), True), ((B,), False)])
 def test_an_address_that_bgp_does_not_bring_keeps_them_unless_it_is_blocked(blocked, after):
     local = LocalRoutes((OWN,), (RANGE,), frozenset([A, B]))
     assert (
-        decide({A: VipState.NOT_ANNOUNCED}, {A: NO}, blocked, local, took_answers=True).takes_answers is after
+        decide({A: VipState.NOT_ANNOUNCED}, {A: NO}, blocked, local, had_local_routes=True).has_local_routes
+        is after
     )
 
 
 def test_a_local_route_of_an_earlier_file_should_not_be_exported():
     earlier, foreign = ip_address("10.200.1.9"), ip_network("10.9.0.0/24")
-    announcement = Announcement({A: VipState.ANNOUNCED}, LocalRoutes((OWN,), (RANGE,)), takes_answers=True)
+    announcement = Announcement({A: VipState.ANNOUNCED}, LocalRoutes((OWN,), (RANGE,)), has_local_routes=True)
     assert announcement.exports([earlier, foreign]) == {A: True, OWN: True, RANGE: True, earlier: False}
 
 
@@ -106,7 +107,7 @@ def test_a_node_without_services_renders_the_file_that_it_will_need(daemon):
 )
 def test_any_routes_that_cover_the_addresses_will_do(routes, wrong):
     exported = set(map(parse_route, routes.split()))
-    wanted = Announcement({}, LocalRoutes((OWN,), (RANGE,)), takes_answers=True).exports(exported)
+    wanted = Announcement({}, LocalRoutes((OWN,), (RANGE,)), has_local_routes=True).exports(exported)
     assert [str(route) for route in wanted if wanted[route] != (route in exported)] == wrong.split()
 
 
@@ -153,7 +154,7 @@ def checked_from_local_addresses(directory, line="check_via_service"):
     )
 
 
-async def takes_answers(lb):
+async def has_local_routes(lb):
     await lb.advance(10)
     return lb.network.links()["kalocal"].up
 
@@ -164,23 +165,23 @@ async def test_checks_keep_the_routes_that_they_need_unless_the_node_is_cut_off(
     mock_daemon, tmp_path, answering, line, host
 ):
     lb = await mock_daemon(checked_from_local_addresses(tmp_path, line))
-    assert await takes_answers(lb)
+    assert await has_local_routes(lb)
     lb.fail("10.3.0.11")
-    assert await takes_answers(lb)
+    assert await has_local_routes(lb)
     assert lb.announcer.status()["vips"][str(A)]["state"] == "not_announced"
     answering.clear()
-    assert not await takes_answers(lb)
+    assert not await has_local_routes(lb)
     answering.add(host)
-    assert await takes_answers(lb)
+    assert await has_local_routes(lb)
     await lb.announcer.release(keep_table=True)
     assert not lb.network.links()["kalocal"].up
 
 
 async def test_checks_from_the_own_address_keep_no_routes(mock_daemon, tmp_path, answering):
     lb = await mock_daemon(CONFIG.format(directory=tmp_path))
-    assert await takes_answers(lb)
+    assert await has_local_routes(lb)
     lb.fail("10.3.0.11")
-    assert not await takes_answers(lb)
+    assert not await has_local_routes(lb)
 
 
 def test_a_route_for_a_family_without_services_is_no_mismatch():

@@ -125,7 +125,7 @@ TIMES = st.floats(0, 30, allow_nan=False)
 
 
 @given(st.sampled_from(VipState), st.lists(st.tuples(TIMES, SIGHTS), max_size=30))
-def test_laws(start: VipState, script: list[tuple[float, VipObservation]]) -> None:
+def test_properties(start: VipState, script: list[tuple[float, VipObservation]]) -> None:
     policy, now = new(start, Timing(half_life=30)), 0.0
     for pause, sight in script:
         now += pause
