@@ -2,7 +2,7 @@
 
 | module | purpose |
 |---|---|
-| `component` | the component of the daemon, and the task that runs one `bgp_announcer` block |
+| `component`, `task` | the component of the daemon, and the task that runs one `bgp_announcer` block |
 | `vip_states` | decides which addresses are announced, from `vips`, `service_status`, `policy` and `drains` |
 | `new_services` | the services that do not count yet, because they have never worked |
 | `announcement` | all that is announced: these addresses, and the routes for the local addresses |

@@ -38,6 +38,9 @@ class LocalRoutes:
       dead node reach another one.
     - `users` are the virtual addresses of the FULLNAT services. None stands for a service by firewall mark
       whose address is unknown.
+
+    For example, a node with the local addresses 10.1.0.4 to 10.1.0.7 and `local_range 10.1.0.0/24` has
+    10.1.0.4/30 in `own` and 10.1.0.0/24 in `ranges`.
     """
 
     own: tuple[Network, ...] = ()
@@ -185,6 +188,6 @@ def decide(
             return Tristate.YES
         return fitness.get(address, Tristate.UNKNOWN)
 
-    answers = set(map(can_serve, local.users))
-    is_kept = had_local_routes and Tristate.UNKNOWN in answers
-    return Announcement(vips, local, is_kept or Tristate.YES in answers)
+    results = set(map(can_serve, local.users))
+    stays_until_known = had_local_routes and Tristate.UNKNOWN in results
+    return Announcement(vips, local, has_local_routes=stays_until_known or Tristate.YES in results)

@@ -189,32 +189,39 @@ class RoutingMonitor:
         """Poll sessions and exports, faster while a mismatch waits to be confirmed or to disappear."""
         while self.client is not None:
             self._poll_now.clear()
-            began = self._clock()
-            try:
-                self._update(*await self._read(self.client))
-                self._is_readable = True
-                self._last_poll_began = began
-                if self.exports:  # a routing daemon that is starting may not have read its file yet
-                    await self.read_settings()
-                self._reporter.condition.clear(self.name)
-                log.end_failure("the routing monitor")
-            except RoutingDaemonError as error:
-                self._is_readable = False
-                self._last_poll_began = began
-                self._forget_sessions()
-                text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
-                what = "the routing daemon does not answer, so the addresses may not be announced"
-                remedy = "start it, or correct `routing_daemon`"
-                problem = Problem("routing_daemon_silent", what, self.name, str(error), remedy)
-                self._reporter.condition.report(problem, text)
-            except Exception as error:  # a bug must not end the polling
-                log.hold_failure("the routing monitor", error)
+            await self._poll(self.client)
             is_changing = self._export_monitor.has_pending or self._lowering_monitor.has_pending
             interval = FAST_POLL_INTERVAL if is_changing else self._block.poll
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._poll_now.wait(), interval)
                 # Reached only after `poll_soon`: give the routing daemon a moment to follow the change.
                 await asyncio.sleep(FAST_POLL_INTERVAL)
+
+    async def _poll(self, client: RoutingDaemonClient) -> None:
+        began = self._clock()
+        try:
+            sessions, exports = await self._read(client)
+            self._update(sessions, exports)
+            self._is_readable = True
+            self._last_poll_began = began
+            if self.exports:  # a routing daemon that is starting may not have read its file yet
+                await self.read_settings()
+            self._reporter.condition.clear(self.name)
+            log.end_failure("the routing monitor")
+        except RoutingDaemonError as error:
+            self._is_readable = False
+            self._last_poll_began = began
+            self._forget_sessions()
+            self._report_unreadable(error)
+        except Exception as error:  # a bug must not end the polling
+            log.hold_failure("the routing monitor", error)
+
+    def _report_unreadable(self, error: RoutingDaemonError) -> None:
+        text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
+        what = "the routing daemon does not answer, so the addresses may not be announced"
+        remedy = "start it, or correct `routing_daemon`"
+        problem = Problem("routing_daemon_silent", what, self.name, str(error), remedy)
+        self._reporter.condition.report(problem, text)
 
     async def wait_withdrawn(self, routes: Iterable[Route], name: str = "VIPs") -> None:
         """Wait until none of the routes is exported, at most `confirm_time`."""
@@ -250,15 +257,18 @@ class RoutingMonitor:
         self.own_sessions.note(wanted, self.sessions, exports)
         for session in sessions:
             if session.name not in before or before[session.name].established != session.established:
-                target = "" if session.neighbour is None else f" to {session.neighbour}"
-                text = f"BGP session {session.name}{target} is {session.state.lower()}"
-                kind = "session_up" if session.established else "session_down"
-                problem = "bgp_session_down" if not session.established and self._is_needed(session) else ""
-                self._reporter.log_event(kind, text, problem=problem, peer=session.peer)
+                self._log_session(session)
         self._report_mismatches(wanted)
         self._report_lowering()
         if before != self.sessions:
             self._on_session_change()
+
+    def _log_session(self, session: Session) -> None:
+        target = "" if session.neighbour is None else f" to {session.neighbour}"
+        text = f"BGP session {session.name}{target} is {session.state.lower()}"
+        kind = "session_up" if session.established else "session_down"
+        problem = "bgp_session_down" if not session.established and self._is_needed(session) else ""
+        self._reporter.log_event(kind, text, problem=problem, peer=session.peer)
 
     def _report_mismatches(self, wanted: dict[Route, bool]) -> None:
         # A routing daemon that does not lower routes may or may not export the drain interface. Both are

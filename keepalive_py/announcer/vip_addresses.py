@@ -80,8 +80,8 @@ class VipAddresses:
         interfaces = {Position.ANNOUNCE: block.interface, Position.DRAIN: block.drain_interface}
         if block.not_announced_interface != NO_INTERFACE:
             interfaces[Position.HOLD] = block.not_announced_interface
-        # Only our default interface is kept down. The set is empty if the operator has chosen another one.
-        kept_down = {HOLD_INTERFACE} & {block.not_announced_interface}
+        # Only our default interface is kept down.
+        kept_down = {HOLD_INTERFACE} if block.not_announced_interface == HOLD_INTERFACE else set()
         self._placement = AddressPlacement(
             kernel, self._ownership, interfaces, gap=delete_before_add, kept_down=kept_down
         )
@@ -167,16 +167,23 @@ class VipAddresses:
                 is_bound = reserved.get(address) == BOUND_ADDRESS
                 if (is_movable or is_bound) and not self.is_withheld(address):
                     continue
-                what = "cannot be withdrawn, so health and drains do not move it"
-                severity = Severity.WARNING
-                if self.is_withheld(address):
-                    what = "should be withdrawn, but the routing daemon can still export it"
-                    severity = Severity.CRITICAL
-                remedy = "delete it there, or give it the prefix length of a host"
-                if address in reserved:
-                    remedy = "use separate addresses for the two jobs"
-                where = f"VIP {address} on {name}"
-                yield Problem("address_misplaced", what, where, reserved.get(address, ""), remedy, severity)
+                yield self._immovable_problem(address, name, reserved)
+
+    def _immovable_problem(
+        self, address: Address, interface: str, reserved: Mapping[Address, str]
+    ) -> Problem:
+        if self.is_withheld(address):
+            what = "should be withdrawn, but the routing daemon can still export it"
+            severity = Severity.CRITICAL
+        else:
+            what = "cannot be withdrawn, so health and drains do not move it"
+            severity = Severity.WARNING
+        if address in reserved:
+            remedy = "use separate addresses for the two jobs"
+        else:
+            remedy = "delete it there, or give it the prefix length of a host"
+        where = f"VIP {address} on {interface}"
+        return Problem("address_misplaced", what, where, reserved.get(address, ""), remedy, severity)
 
     async def load(self) -> Announcement:
         """Make the interfaces. Return what is announced already."""
@@ -266,13 +273,14 @@ class VipAddresses:
         adopted, and before an adopted address is moved. The second read is needed because the routing daemon
         may have started after the adoption.
         """
-        if any(
-            (address, name) not in self._placement.adoptable
-            or positions[address] != self._positions.get(address)
-            for address, name in candidates
-            if address not in self._router_addresses
-        ):
-            self._router_addresses |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
+        for address, name in candidates:
+            if address in self._router_addresses:
+                continue
+            is_new_adoption = (address, name) not in self._placement.adoptable
+            will_move = positions[address] != self._positions.get(address)
+            if is_new_adoption or will_move:
+                self._router_addresses |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
+                return
 
     async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
         """Set the interface of the local routes up or down with the function `change`.

@@ -7,6 +7,11 @@ it can be served, and its state machine (`policy`) applies delays, drains and da
 The *local routes* attract the real servers' answers to FULLNAT's local addresses; see the module
 `announcement`. An address is *visible* while its route is exported. As the *last resort*, it is exported with
 a lower preference.
+
+    evaluate
+      work queue              picks the addresses whose inputs have changed, or that have a timer
+      _evaluate_address       services, uplinks, modules -> eligibility -> VipPolicy -> state
+      _update_announcement    states, network probe -> announcement; skipped while it is current
 """
 
 from __future__ import annotations
@@ -119,20 +124,14 @@ class VipStates:
             self.follow_pools(change)
             return
         self._config = config
-        present = {**dict.fromkeys(announced_by_host, VipState.ANNOUNCED), **self.announcement.vips}
+        announced = {**dict.fromkeys(announced_by_host, VipState.ANNOUNCED), **self.announcement.vips}
         self._block = block
         previous = self._services
         self._services = self._status_reader()
         self._services.inherit_waiting_times(previous)
         vips = vips_of(config, block, self._source.fwmarks())
         self.new_services.configure(self._vips, vips)
-        starting_since = {}
-        for address in vips:
-            if address in self._starting_since:
-                starting_since[address] = self._starting_since[address]
-            elif address not in self._vips:
-                starting_since[address] = self._source.clock()
-        self._starting_since = starting_since
+        self._starting_since = self._start_times(vips)
         self._vips = vips
         self._work_queue = WorkQueue(self._vips)
         self._outcomes = {}
@@ -140,13 +139,28 @@ class VipStates:
         self._local_routes = local_routes_of(config, self._vips)
         self._removal_drains.clear()
         self._frozen_services.clear()
+        self._rebuild_policies(announced)
+
+    def _start_times(self, vips: Iterable[Address]) -> dict[Address, float]:
+        """Return since when each of these addresses waits for its first checks, if it does."""
+        times = {}
+        for address in vips:
+            if address in self._starting_since:
+                times[address] = self._starting_since[address]
+            elif address not in self._vips:
+                times[address] = self._source.clock()
+        return times
+
+    def _rebuild_policies(self, initial_states: Mapping[Address, VipState]) -> None:
+        """Give each configured address a state machine, and forget the others."""
+        block = self._block
         timing = Timing(
             block.announce_after, block.withdraw_after, block.hold_down, block.half_life, block.drain_time
         )
         known = self.policies
         self.policies = {}
         for address in self._vips:
-            policy = known.get(address) or self._new_policy(address, timing, present.get(address))
+            policy = known.get(address) or self._new_policy(address, timing, initial_states.get(address))
             policy.timing = timing
             self.policies[address] = policy
         for address in self._eligibilities.keys() - self._vips.keys():
@@ -258,7 +272,9 @@ class VipStates:
         self._work_queue.pending.update(chosen)
         for address in chosen:
             self._evaluate_address(address, uplinks, module_states, has_last_resort=has_last_resort)
-        return not self._is_announcement_current and self._update_announcement()
+        if self._is_announcement_current:
+            return False
+        return self._update_announcement()
 
     def _update_announcement(self) -> bool:
         """Derive the announcement from the states of the addresses, and return whether it has changed."""
@@ -275,17 +291,22 @@ class VipStates:
             self._local_routes,
             had_local_routes=before.has_local_routes,
         )
-        # If no address needs the local routes, health checks still may. The network probe then decides, and
-        # until it has a result the routes stay as they were.
-        self.probe_targets = None if self.announcement.has_local_routes else self._find_probe_targets()
-        if self.probe_targets is not None:
-            is_kept = before.has_local_routes and self._probe_result is Tristate.UNKNOWN
-            has_local_routes = is_kept or self._probe_result is Tristate.YES
-            self.announcement = replace(self.announcement, has_local_routes=has_local_routes)
+        self._keep_local_routes_for_checks(had_local_routes=before.has_local_routes)
         if self._local_routes.ranges and self.announcement.has_local_routes != before.has_local_routes:
             log.info(f"Local routes are {self._local_state.replace('_', ' ')}")
         self._is_announcement_current = True
         return self.announcement != before
+
+    def _keep_local_routes_for_checks(self, *, had_local_routes: bool) -> None:
+        """Let the network probe decide on the local routes if no address needs them, but health checks do."""
+        self.probe_targets = None if self.announcement.has_local_routes else self._find_probe_targets()
+        if self.probe_targets is None:
+            return
+        if self._probe_result is Tristate.UNKNOWN:
+            has_local_routes = had_local_routes
+        else:
+            has_local_routes = self._probe_result is Tristate.YES
+        self.announcement = replace(self.announcement, has_local_routes=has_local_routes)
 
     def _find_probe_targets(self) -> ProbeTargets | None:
         """Return None unless the node could forward, and has checks that need the local routes."""

@@ -13,7 +13,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from ipaddress import ip_network
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.announcer.routing.client import (
     DEFAULT_LOCAL_PREFERENCE,
@@ -52,6 +52,15 @@ HOST_NETWORK: Final = re.compile(r"^ +network ([0-9.]+(?=/32)|\S+(?=/128))", re.
 OWN_ADDRESS: Final = re.compile(r"^ +(?:bgp router-id|neighbor \S+ update-source) (\S+)", re.MULTILINE)
 
 
+# For each route: its communities if the node originates it, or None if it was learned from a peer.
+Lookups = dict[Route, Communities | None]
+
+
+class CachedLookups(NamedTuple):
+    table_version: object  # FRR's `bgpTableVersion`
+    lookups: Lookups
+
+
 class Client(RoutingDaemonClient):
     """The client of FRR. `location` is a pathspace (`vtysh -N`), or the directory of the sockets if it has a
     slash."""
@@ -60,10 +69,7 @@ class Client(RoutingDaemonClient):
 
     def __init__(self, location: str = "") -> None:
         self.directory = Path(location) if "/" in location else Path(DIRECTORY, location)
-        # A cache by family: the version of FRR's table, and the answers of `_look_up` for that version. An
-        # answer is the communities of a route that the node originates, or None for a route that it has
-        # learned.
-        self._lookup_cache: dict[int, tuple[object, dict[Route, Communities | None]]] = {}
+        self._lookup_cache: dict[int, CachedLookups] = {}  # by IP version
 
     async def sessions(self) -> list[Session]:
         (summary,) = await self.query("bgpd", "show bgp summary json")
@@ -97,23 +103,27 @@ class Client(RoutingDaemonClient):
             "bgpd", *(f"{show} neighbors {name} advertised-routes json" for name in names)
         )
         advertised = await parse_in_thread("FRR", lambda: list(map(parse_routes, replies)))
-        version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
-        known_version, known = self._lookup_cache.get(family, (None, {}))
-        if version is None or version != known_version:
-            # The table has changed, so the cache is dropped. But the learned routes may be too many to look
-            # up again. FRR gives a weight to each route that the node originates, so a cached learned route
-            # that still has the weight 0 is still learned, and stays in the cache.
-            weightless = await parse_in_thread(
-                "FRR", lambda: set[Route]().union(*map(parse_weightless, replies))
-            )
-            known = {route: None for route in weightless & known.keys() if known[route] is None}
-        self._lookup_cache[family] = version, known
+        known = await self._valid_lookups(family, replies)
         unknown = list(set[Route]().union(*advertised) - known.keys())
         for start in range(0, len(unknown), BATCH_SIZE):
             known.update(await self._look_up(show, unknown[start : start + BATCH_SIZE]))
         return [_own_routes(routes, known) for routes in advertised]
 
-    async def _look_up(self, show: str, routes: Sequence[Route]) -> dict[Route, Communities | None]:
+    async def _valid_lookups(self, family: int, replies: Sequence[Any]) -> Lookups:
+        """Return the cache of a family, after dropping what a change of FRR's table has made outdated."""
+        version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
+        cached_version, lookups = self._lookup_cache.get(family, CachedLookups(None, {}))
+        if version is None or version != cached_version:
+            # The learned routes may be too many to look up again. FRR gives a weight to each route that the
+            # node originates, so a learned route that still has the weight 0 is still learned.
+            weightless = await parse_in_thread(
+                "FRR", lambda: set[Route]().union(*map(parse_weightless, replies))
+            )
+            lookups = {route: None for route in weightless & lookups.keys() if lookups[route] is None}
+        self._lookup_cache[family] = CachedLookups(version, lookups)
+        return lookups
+
+    async def _look_up(self, show: str, routes: Sequence[Route]) -> Lookups:
         """Ask for each route alone, since the table around it may be large."""
         replies = await self.query("bgpd", *(f"{show} {ip_network(route)} json" for route in routes))
         answers = await parse_in_thread("FRR", lambda: list(map(parse_own_communities, replies)))
@@ -185,10 +195,8 @@ def parse_settings(config: bytes, route_maps: bytes, drain_interface: str) -> Ro
     network_statements = set(map(address_or_none, HOST_NETWORK.findall(text))) - own_addresses
     redistributing_maps = set(CONNECTED.findall(text))
     lowering_maps = set(_maps_with_rule(route_maps.decode(errors="replace"), drain_interface))
-    return RouterSettings(
-        bool(redistributing_maps) and redistributing_maps <= lowering_maps and not network_statements,
-        own_addresses,
-    )
+    all_maps_lower = bool(redistributing_maps) and redistributing_maps <= lowering_maps
+    return RouterSettings(all_maps_lower and not network_statements, own_addresses)
 
 
 def _maps_with_rule(listing: str, interface: str) -> Iterator[str]:
@@ -284,9 +292,7 @@ def parse_own_communities(reply: Any) -> Communities | None:
     return None
 
 
-def _own_routes(
-    advertised: dict[Route, Preference], known: dict[Route, Communities | None]
-) -> dict[Route, Preference]:
+def _own_routes(advertised: dict[Route, Preference], known: Lookups) -> dict[Route, Preference]:
     """Return the advertised routes that the node originates, with their communities from `known`."""
     routes = {}
     for route, preference in advertised.items():

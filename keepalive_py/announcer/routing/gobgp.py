@@ -206,15 +206,15 @@ def _parse_path(path: dict[str, Any]) -> Path:
     def value(kind: int, name: str) -> Any:
         return by_type.get(kind, {}).get(name)
 
-    large = value(LARGE_COMMUNITIES, "value") or ()
     # GoBGP shows a standard community as one 32-bit number, which `divmod` splits into its two halves.
+    standard = [divmod(number, 1 << 16) for number in value(COMMUNITIES, "communities") or ()]
+    large = [
+        (community["ASN"], community["LocalData1"], community["LocalData2"])
+        for community in value(LARGE_COMMUNITIES, "value") or ()
+    ]
     attributes = RouteAttributes(
-        tuple(sorted(divmod(number, 1 << 16) for number in value(COMMUNITIES, "communities") or ())),
-        tuple(
-            sorted(
-                (community["ASN"], community["LocalData1"], community["LocalData2"]) for community in large
-            )
-        ),
+        tuple(sorted(standard)),
+        tuple(sorted(large)),
         value(LOCAL_PREF, "value"),
         value(MED, "metric"),
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from keepalive_py.announcer.component import AnnouncerTask
+from keepalive_py.announcer.task import AnnouncerTask
 from keepalive_py.pytest_plugin import StartDaemon
 
 CONFIG = """
