@@ -1,6 +1,6 @@
 """Saves the options of services that the agent of DPVS accepts but never reports, for the next start.
 
-The code calls these options *untold*. The file may lack a service, which is then just written once more. But
+The file may lack a service, which is then just written once more. But
 the file must never have a wrong value, because the next start would believe it and leave the service as it
 is. So the file is removed before a service is written with other values.
 """
@@ -51,13 +51,15 @@ class SavedOptions:
     async def before_writing(self, services: Iterable[Service]) -> None:
         """Remove the file if it contradicts one of these services."""
         saved = self._saved
-        if saved is None or any(saved.get(key, new) != new for key, new in _untold(services).items()):
+        if saved is None or any(
+            saved.get(key, new) != new for key, new in _unreported_options(services).items()
+        ):
             await asyncio.to_thread(self._state.remove, FILE.name)
             self._saved = {}
 
     async def save(self, services: Iterable[Service]) -> None:
         """Replace the entries with these services, as they were last written."""
-        unreported = _untold(services)
+        unreported = _unreported_options(services)
         if unreported == self._saved or self._state.read_only:
             return
         if await asyncio.to_thread(self._state.save, FILE, {"origin": self._origin, "services": unreported}):
@@ -73,7 +75,7 @@ def recorded_agent(state: StateDirectory) -> DpvsAgent | None:
     return None
 
 
-def _untold(services: Iterable[Service]) -> UnreportedOptions:
+def _unreported_options(services: Iterable[Service]) -> UnreportedOptions:
     unreported = {}
     for service in services:
         unreported[str(service.key)] = {name: getattr(service.options, name) for name in UNTOLD}

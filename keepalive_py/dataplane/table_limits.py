@@ -52,7 +52,8 @@ def _servers_in(slot: Slot, servers: list[Destination], forwarder: str) -> list[
 
 
 def _samples(vs: VirtualServer) -> list[Destination]:
-    """Return one server of each kind: those with the same family and settings get the same verdict."""
+    """Return one server of each kind: those with the same family and settings are accepted or refused
+    alike."""
     # Neighbours are mostly alike, and comparing them is quicker than hashing each.
     kinds = {kind: list(alike)[-1].endpoint for kind, alike in groupby(vs.real_servers, _kind_of)}
     sorry = vs.sorry_server

@@ -61,8 +61,8 @@ class Prober:
         self._deadlines.clear()
         return [attempt for target in (*self._timers, *self._attempts) for attempt in self._end(target)]
 
-    def _send(self, probe: Probe, left: int, due_at: float) -> None:
-        """Send the next of the attempts that are `left`, or report the timeout.
+    def _send(self, probe: Probe, attempts_left: int, due_at: float) -> None:
+        """Send the next attempts, or report the timeout.
 
         Each call schedules the next, so a stall of this process delays the timeout and cannot cause one. A
         call that comes late catches up with up to MAX_BURST attempts. Otherwise a probe would need a dozen
@@ -71,19 +71,19 @@ class Prober:
         target = probe.target
         loop = asyncio.get_running_loop()
         self._timers.pop(target, None)
-        if not left:
+        if not attempts_left:
             self._on_result(target, Failed(Reason.TIMEOUT), 0.0)
             return
         pause = probe.seconds / probe.attempts
         missed = int((loop.time() - due_at) / pause) if pause else 0
-        for _ in range(min(1 + missed, MAX_BURST, left)):
+        for _ in range(min(1 + missed, MAX_BURST, attempts_left)):
             self._begin_attempt(probe)
-            left -= 1
-        if not left:
+            attempts_left -= 1
+        if not attempts_left:
             if probe.grace is None:
                 return
             pause += probe.grace
-        self._timers[target] = loop.call_later(pause, self._send, probe, left, loop.time() + pause)
+        self._timers[target] = loop.call_later(pause, self._send, probe, attempts_left, loop.time() + pause)
 
     def _begin_attempt(self, probe: Probe) -> None:
         loop = asyncio.get_running_loop()

@@ -103,8 +103,8 @@ class Flows:
 
         `new` is given for a SYN, and is recorded as the route of a new connection.
         """
-        ends = request.source + request.body[BOTH_PORTS]
-        flows = self._recent.setdefault(ends, self._older.pop(ends, {}))
+        key = request.source + request.body[BOTH_PORTS]
+        flows = self._recent.setdefault(key, self._older.pop(key, {}))
         if new is not None:
             # Remove first, so that the newest connection comes last. `restore` takes the last one for an
             # answer that has no acknowledgement number.
@@ -116,8 +116,8 @@ class Flows:
     def restore(self, answer: Segment) -> bytes | None:
         """Return an answer from a virtual address as one from its server, or None for other packets."""
         body = answer.body
-        ends = answer.destination + body[DESTINATION_PORT] + body[SOURCE_PORT]
-        known = self._recent.get(ends) or self._older.get(ends, {})
+        key = answer.destination + body[DESTINATION_PORT] + body[SOURCE_PORT]
+        known = self._recent.get(key) or self._older.get(key, {})
         flows = [
             (server, flow)
             for server, flow in known.items()

@@ -47,7 +47,7 @@ class Totals:
         self.completed = Counter[ServerState]()
         self.lost: dict[ServiceState, SynCounts] = {}
         # The totals of arrived and sent SYNs at the last comparison of each service.
-        self._compared: dict[ServiceState, tuple[int, int]] = {}
+        self._baselines: dict[ServiceState, tuple[int, int]] = {}
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
 
     def after_reload(self, config: Config, members: Members) -> Totals:
@@ -69,7 +69,7 @@ class Totals:
         """
         self._members = members
         for service in changed:
-            self._compared.pop(service, None)
+            self._baselines.pop(service, None)
 
     async def update(self, reading: Reading, denied: Mapping[str, int]) -> None:
         """Take a new reading. `denied` has the packets that access lists have dropped, by service."""
@@ -97,7 +97,7 @@ class Totals:
 
     def _compare(self, service: ServiceState, total_arrived: int, total_sent: int) -> None:
         """Compare the SYNs that have arrived and left since the last comparison of this service."""
-        arrived_before, sent_before = self._compared.setdefault(service, (total_arrived, total_sent))
+        arrived_before, sent_before = self._baselines.setdefault(service, (total_arrived, total_sent))
         arrived = total_arrived - arrived_before
         sent = total_sent - sent_before
         is_open = service.usable and not service.closed and service.reported_tier is not Tier.SORRY
@@ -107,7 +107,7 @@ class Totals:
             if service in self._suspects:
                 self._suspects[service] += 1
             return
-        self._compared[service] = (total_arrived, total_sent)
+        self._baselines[service] = (total_arrived, total_sent)
         most_are_lost = arrived >= MIN_SYNS and 0 <= 2 * sent < arrived
         if is_open and most_are_lost:
             if service in self._suspects or service in self.lost:

@@ -75,9 +75,7 @@ class Owners:
         self._persistent = persistent
         self._knows_ports = knows_ports
         self._by_address: dict[tuple[int, bytes, int], ServiceKey] = {}
-        self._mark_members_by_host: dict[
-            tuple[Family, bytes], list[Member]
-        ] = {}  # by the address of the server
+        self._mark_members_by_host: dict[tuple[Family, bytes], list[Member]] = {}
         for key, endpoints in servers.items():
             if key.endpoint is not None and key.protocol is not None:
                 self._by_address[key.protocol, key.endpoint.address.packed, key.endpoint.port] = key

@@ -97,31 +97,31 @@ def parse_services(lines: Iterable[str]) -> Services:
         words = line.split()
         with contextlib.suppress(ValueError):
             if len(words) > 2 and words[0] == "->":  # address, method, weight, active, inactive
-                address, port = _end(words[1])
+                address, port = _parse_endpoint(words[1])
                 services.only_nat &= words[2] == "Masq"
                 services.connections[address, port] += sum(map(int, words[4:6]))
                 for key in keys:
                     services.servers[key].add(Endpoint(ip_address(address), port))
             elif len(words) > 1:
-                keys = _keys(words)
+                keys = _parse_service_keys(words)
                 services.servers.update({key: set() for key in keys})
                 if "persistent" in words:
                     services.persistent.update(keys)
     return services
 
 
-def _keys(words: list[str]) -> list[ServiceKey]:
+def _parse_service_keys(words: list[str]) -> list[ServiceKey]:
     """Return the service in a line of `ip_vs`. The line of a firewall mark has no family, so it gives
     both."""
     if words[0] == "FWM":
         return [ServiceKey(family, fwmark=int(words[1], 16)) for family in Family]
     if words[0] not in _PROTOCOLS:
         return []
-    address, port = _end(words[1])
+    address, port = _parse_endpoint(words[1])
     endpoint = Endpoint(ip_address(address), port)
     return [ServiceKey(endpoint.family, Protocol[words[0]], endpoint)]
 
 
-def _end(text: str) -> tuple[bytes, int]:
+def _parse_endpoint(text: str) -> tuple[bytes, int]:
     address, _, port = text.rpartition(":")
     return _address(address), int(port, 16)

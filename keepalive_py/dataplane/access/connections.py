@@ -86,7 +86,7 @@ class DeniedConnections:
             client = connection.client
             family = Family.INET if len(client) == LENGTH[Family.INET] else Family.INET6
             keys = owners.by_address(connection)
-            own = self._policies[keys[0]] if keys else OPEN
-            if any(test_of(policy, family)(client) for policy in (own, *by_mark[family])):
+            service_policy = self._policies[keys[0]] if keys else OPEN
+            if any(test_of(policy, family)(client) for policy in (service_policy, *by_mark[family])):
                 return True
         return False

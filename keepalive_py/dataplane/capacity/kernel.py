@@ -62,8 +62,8 @@ def read_and_grow(memory_percent: int) -> tuple[Usage, str]:
 
 def scan_sample(classifier: Classifier, *, is_fine: bool = False) -> Scan:
     entries, limit = sessions.conntrack_entries()
-    least = FINE_SAMPLE_SIZE if is_fine else MIN_SAMPLE_SIZE
-    size = min(max(least, entries // 100), MAX_SAMPLE_SIZE)
+    min_size = FINE_SAMPLE_SIZE if is_fine else MIN_SAMPLE_SIZE
+    size = min(max(min_size, entries // 100), MAX_SAMPLE_SIZE)
     # The kernel counts expired entries until it collects them. Under pressure have it collect them first, so
     # that no service is evicted because of entries that are already dead.
     sample, scale = sessions.sample_entries(size, must_sweep=entries >= PRESSURE_RATIO * limit)
@@ -120,9 +120,9 @@ def read_possible_timeouts(
     - the host's timeouts, if the entry is older than our rules;
     - the `earlier` timeouts, if its last packet came before they were changed.
     """
-    of_host = read_tcp_settings()
-    tcp, udp = policies(config, ipvs, of_host)
-    tcp_policies = [of_host, dict(tcp.seconds)]
+    host_timeouts = read_tcp_settings()
+    tcp, udp = policies(config, ipvs, host_timeouts)
+    tcp_policies = [host_timeouts, dict(tcp.seconds)]
     udp_timeouts = {conntrack.read_number("udp_timeout"), conntrack.read_number("udp_timeout_stream")}
     udp_timeouts.update(seconds for _, seconds in udp.seconds)
 

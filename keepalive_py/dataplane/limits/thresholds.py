@@ -16,7 +16,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
 
-MIN_INTERVAL: Final = 2.0  # s between two looks
+MIN_INTERVAL: Final = 2.0  # s between two readings
 SHARE: Final = 0.005  # of a processor
 MAX_INTERVAL: Final = 60.0  # s
 MAX_NAMED: Final = 5  # servers in a problem
@@ -46,12 +46,14 @@ class ServerThresholds(Component):
 
     async def configure(self, config: Config) -> None:
         if self._in_ipvs:
-            await self._condition.keep(self._look, UNREAD, every=lambda: self._pace.pause, waits=False)
+            await self._condition.keep(
+                self._find_full_servers, UNREAD, every=lambda: self._pace.pause, waits=False
+            )
 
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
 
-    async def _look(self) -> list[Problem]:
+    async def _find_full_servers(self) -> list[Problem]:
         began = time.thread_time()
         pools = {}
         for key, entry in self._table().items():

@@ -54,7 +54,8 @@ class Statistics:
         counts = self._exact if is_exact else self._estimated
         counts.update(table)
         return {
-            service.entry.service.key: self._of_service(kernel, service, totals, counts) for service in placed
+            service.entry.service.key: self._counters_with_servers(kernel, service, totals, counts)
+            for service in placed
         }
 
     def _service_totals(self, key: ServiceKey, totals: Totals) -> Counters:
@@ -77,7 +78,7 @@ class Statistics:
                 pairs = zip(values, earlier_totals.get(name, ZEROS), strict=True)
                 self._rates[name] = [round(max(0, new - old) / elapsed) for new, old in pairs]
 
-    def _of_service(
+    def _counters_with_servers(
         self, kernel: NamedTable, placed: PlacedService, totals: Totals, counts: ConnectionCounts
     ) -> ServiceCounters:
         service = placed.entry.service

@@ -88,19 +88,19 @@ def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Rec
     """
     for event, records in decode_groups(events, _find_layout):
         _, kind, _, _, sender = HEADER.unpack_from(event)
-        is_end = kind == (SUBSYSTEM << 8 | DELETE)
+        is_removal = kind == (SUBSYSTEM << 8 | DELETE)
         # All records of a group have the same protocol and state.
         protocol = records[0][PROTOCOL_INDEX]
         state = records[0][STATE_INDEX]
         # An update has the TCP state only if the state has changed, and the labels only if they have changed.
         # A missing state reads as 0 (ZERO_OFFSET). So labels without a state are taken as a change of labels
         # alone.
-        if not is_end and not state and LABELS in locate_attributes(event):
+        if not is_removal and not state and LABELS in locate_attributes(event):
             continue
         is_open = protocol == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
-        if is_end and sender and is_open:  # `sender` is 0 if the kernel itself has ended the entry
+        if is_removal and sender and is_open:  # `sender` is 0 if the kernel itself has ended the entry
             state = DELETED
-        yield is_end, state, records
+        yield is_removal, state, records
 
 
 def _find_layout(event: bytes) -> Layout | None:
@@ -123,14 +123,14 @@ def locate_record(attributes: dict[int, tuple[int, int]]) -> list[int]:
     reply, reply_length = attributes.get(TUPLE_REPLY, (0, 0))
     if length not in ADDRESS_SIZES or reply_length != length:
         return []
-    protocol, client, virtual = _locate_ends(original, ADDRESS_SIZES[length])
-    _, server, local = _locate_ends(reply, ADDRESS_SIZES[length])
+    protocol, client, virtual = _locate_endpoints(original, ADDRESS_SIZES[length])
+    _, server, local = _locate_endpoints(reply, ADDRESS_SIZES[length])
     details, details_length = attributes.get(PROTOINFO, (0, 0))
     state = details + STATE_OFFSET if details_length > STATE_OFFSET else ZERO_OFFSET
     return [protocol, *client, *virtual, *local, *server, state]
 
 
-def _locate_ends(start: int, address_size: int) -> tuple[int, list[int], list[int]]:
+def _locate_endpoints(start: int, address_size: int) -> tuple[int, list[int], list[int]]:
     """Return the offsets of protocol, source and destination of the tuple at `start` (see the diagram)."""
     source_address = start + SOURCE_ADDRESS_OFFSET
     destination_address = source_address + address_size + ATTRIBUTE.size

@@ -46,11 +46,11 @@ def closing_rules(group: int, *, in_ipvs: bool) -> Objects:
     report = rule.has_bits(rule.STATUS, rule.STATUS_ASSURED) + is_ours + rule.log_to(group) + rule.ACCEPT
     is_tcp = rule.of_protocol(Protocol.TCP)
     is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
-    of_server = is_tcp + rule.tcp_flags(0, rule.FIN | rule.RST, equal=False) + is_reply + report
-    of_client = is_tcp + rule.tcp_flags(rule.RST, rule.RST) + report
+    server_closes = is_tcp + rule.tcp_flags(0, rule.FIN | rule.RST, equal=False) + is_reply + report
+    client_resets = is_tcp + rule.tcp_flags(rule.RST, rule.RST) + report
     table = Objects()
-    table.chains["prerouting"] = Chain((of_server, of_client), Hooks.LOG_ENDS)
-    table.chains["output"] = Chain((of_server,), Hooks.LOG_ENDS_OUT)
+    table.chains["prerouting"] = Chain((server_closes, client_resets), Hooks.LOG_ENDS)
+    table.chains["output"] = Chain((server_closes,), Hooks.LOG_ENDS_OUT)
     return table
 
 
@@ -136,9 +136,9 @@ class Reports:
         """Return the entries to which packets belong, as far as they still exist."""
         answers: list[bytes] = []
         for length in set(map(len, packets)):
-            alike = [five_tuple for five_tuple in packets if len(five_tuple) == length]
-            for start in range(0, len(alike), MAX_REQUESTS):
-                batch = alike[start : start + MAX_REQUESTS]
+            same_family = [five_tuple for five_tuple in packets if len(five_tuple) == length]
+            for start in range(0, len(same_family), MAX_REQUESTS):
+                batch = same_family[start : start + MAX_REQUESTS]
                 sequence = self._requests.reserve(len(batch))
                 self._requests.send(conntrack_changes.find(b"".join(batch), SIZES[length], sequence))
                 answers += self._requests.read_batch(2 * MAX_REQUESTS)

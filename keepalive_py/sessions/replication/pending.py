@@ -62,9 +62,8 @@ class PendingChanges:
         new = extract_server_tuples(opened)
         in_use = set(new)
         if in_use:
-            for five_tuple in (
-                self._opened.keys() & in_use
-            ):  # a reused key has to move to the end of the order
+            # A reused key has to move to the end of the order.
+            for five_tuple in self._opened.keys() & in_use:
                 del self._opened[five_tuple]
             with_timestamps = zip(opened, repeat(now))
             self._opened.update(zip(new, with_timestamps, strict=True))

@@ -116,7 +116,8 @@ class Replicator:
     | a comparison begins, as a full copy | False | infinite |
     | it ends, and no further full copy is due | False | now |
 
-    The buddy has all copies when it answers a ping that was sent after `_full_copy_at`.
+    The buddy has all copies if it has answered a recent ping that was sent after `_full_copy_at`, and no
+    refused copy waits for a retry.
     """
 
     def __init__(self, settings: Settings, table: ConnectionTable, journal: Journal | None = None) -> None:

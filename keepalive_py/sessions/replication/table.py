@@ -185,9 +185,8 @@ class ConnectionTable:
             for family, name in sets.items():
                 address_size = LENGTH[family]
                 oldest = self.now() - rules.RESET_TIME  # when an element that expires now was added
-                key_layout = struct.Struct(
-                    f"!{address_size}sH2x{address_size}sH2x"
-                )  # two addresses with padded ports
+                # Two addresses with padded ports.
+                key_layout = struct.Struct(f"!{address_size}sH2x{address_size}sH2x")
                 for key, milliseconds_left in kernel.expirations(name):
                     five_tuple = FIVE_TUPLES[address_size].pack(Protocol.TCP, *key_layout.unpack(key))
                     yield five_tuple, oldest + milliseconds_left / 1000
