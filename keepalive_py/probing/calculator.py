@@ -36,19 +36,19 @@ class Calculation:
     """A queued call.
 
     The callback `on_result` gets the result or the exception, on the event loop. The callback is None if the
-    calculation was cancelled. Calculations run in `order`: by penalty, and then first come, first served.
+    calculation was cancelled. Calculations run in `sort_key`: by penalty, and then first come, first served.
     """
 
-    __slots__ = ("on_result", "order", "request", "result")
+    __slots__ = ("on_result", "request", "result", "sort_key")
 
     def __init__(self, request: Calculate, number: int, on_result: Callable[[Any], None]) -> None:
         self.request = request
-        self.order = (request.penalty, number)
+        self.sort_key = (request.penalty, number)
         self.on_result: Callable[[Any], None] | None = on_result
         self.result: Any = None
 
     def __lt__(self, other: Calculation) -> bool:
-        return self.order < other.order
+        return self.sort_key < other.sort_key
 
     def cancel(self) -> None:
         """Discard the result. A calculation that has not started is skipped."""

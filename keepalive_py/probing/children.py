@@ -307,13 +307,13 @@ class Child:
     """
 
     __slots__ = (
-        "_end",
+        "_exit_fd",
         "_is_timed_out",
-        "_kills",
         "_launcher",
         "_on_exit",
         "_process",
         "_reactor",
+        "_signals_sent",
         "argv",
         "environment",
         "link_target",
@@ -332,8 +332,8 @@ class Child:
         self._reactor = reactor
         self._launcher = launcher
         self._process = process
-        self._end = end
-        self._kills = 0
+        self._exit_fd = end
+        self._signals_sent = 0
         self._is_timed_out = False
         self._on_exit: OnExit | None = on_exit
         self.argv: tuple[str, ...] = ()
@@ -351,7 +351,7 @@ class Child:
     def cancel(self) -> None:
         """Stop the child without calling `on_exit`."""
         self._on_exit = None
-        if self._kills == 0:
+        if self._signals_sent == 0:
             self.expire(self._reactor.clock())
 
     def expire(self, now: float) -> None:
@@ -361,11 +361,11 @@ class Child:
         for its end, which may never come.
         """
         self._is_timed_out = True
-        self.kill(signal.SIGTERM if self._kills == 0 else signal.SIGKILL)
+        self.kill(signal.SIGTERM if self._signals_sent == 0 else signal.SIGKILL)
         delays = self._launcher.kill_sequence
-        self._set_deadline(now + delays[min(self._kills, len(delays) - 1)])
-        self._kills += 1
-        if self._kills == len(KILL_SEQUENCE):
+        self._set_deadline(now + delays[min(self._signals_sent, len(delays) - 1)])
+        self._signals_sent += 1
+        if self._signals_sent == len(KILL_SEQUENCE):
             self._launcher.stuck.add(self)
             on_exit = self._on_exit
             self._on_exit = None
@@ -385,8 +385,8 @@ class Child:
             self.kill(signal.SIGKILL)
         outcome = self._reap()
         self._reactor.wheel.take(self)
-        self._reactor.remove(self._end)
-        os.close(self._end)
+        self._reactor.remove(self._exit_fd)
+        os.close(self._exit_fd)
         self._launcher.running.discard(self)
         self._launcher.stuck.discard(self)
         if self._on_exit is not None:

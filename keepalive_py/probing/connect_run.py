@@ -67,16 +67,16 @@ class ConnectRun:
             self._chain = self._ring.connect(self, self._socket, self._address, b"")
             self._wheel.put(self, now + self._request.timeout)
 
-    def on_completion(self, number: int) -> None:
-        """Report the result of the connect. `number` is an errno, or 0 for success."""
+    def on_completion(self, error_number: int) -> None:
+        """Report the result of the connect. `error_number` is an errno, or 0 for success."""
         assert self._socket is not None
         self._wheel.take(self)
         self._socket.close()
         self._socket = None
-        if not number:
+        if not error_number:
             self._on_finished(PASSED)
         else:
-            error = classify_errno(number, "connect")
+            error = classify_errno(error_number, "connect")
             verdict_type = Failed if isinstance(error, ProbeFailed) else Unknown
             self._on_finished(verdict_type(error.reason, error.detail))
 

@@ -83,11 +83,11 @@ class Connection:
     def connect(self, address: Any, request: bytes = b"") -> Any:
         """Start to connect, and send `request` once connected. If PENDING, repeat `finish_connect`."""
         self.unsent = request
-        number = self._socket.connect_ex(address)
-        if number and number != EINPROGRESS:
-            raise classify_errno(number, "connect")
+        error_number = self._socket.connect_ex(address)
+        if error_number and error_number != EINPROGRESS:
+            raise classify_errno(error_number, "connect")
         self._add_to_epoll()
-        if number:
+        if error_number:
             return PENDING
         self.writable = True
         return self.finish_connect()
@@ -110,9 +110,9 @@ class Connection:
 
     def finish_connect(self) -> Any:
         if self.closed:  # EPOLLERR reports a socket error (tcp_poll in net/ipv4/tcp.c)
-            number = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-            if number:
-                raise classify_errno(number, "connect")
+            error_number = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            if error_number:
+                raise classify_errno(error_number, "connect")
         if not self.writable:
             return PENDING
         return self.flush() if self.unsent else None
@@ -175,7 +175,7 @@ class RingConnection(Connection):
     socket is registered with epoll only if a later operation has to wait.
     """
 
-    __slots__ = ("_chain", "_error", "_is_registered", "_started", "_unread")
+    __slots__ = ("_chain", "_error", "_is_registered", "_started", "_buffered_reply")
 
     def __init__(
         self, reactor: Reactor, sock: SocketType, kind: int, on_progress: Callable[[], None]
@@ -185,7 +185,8 @@ class RingConnection(Connection):
         self._error = 0  # the errno of the completion
         self._is_registered = False
         self._started = 0.0  # when the connect began
-        self._unread: bytes | None = None  # a reply read by an `ExchangeRun`; `receive` returns it first
+        # A reply read by an `ExchangeRun`; `receive` returns it first.
+        self._buffered_reply: bytes | None = None
 
     def take_over(self, chain: int, started: float, reply: bytes | None) -> None:
         """Continue the request of an `ExchangeRun`.
@@ -194,15 +195,15 @@ class RingConnection(Connection):
         """
         self._chain = chain
         self._started = started
-        self._unread = reply
+        self._buffered_reply = reply
         self.readable = True
         if chain:
             assert self._reactor.ring is not None
             self._reactor.ring.redirect(chain, self)
 
     def receive(self) -> Any:
-        reply = self._unread
-        self._unread = None
+        reply = self._buffered_reply
+        self._buffered_reply = None
         return Connection.receive(self) if reply is None else reply
 
     def close(self) -> None:
@@ -220,9 +221,9 @@ class RingConnection(Connection):
         self.readable = bool(request)  # with a request, the completion means that the reply has arrived
         return PENDING
 
-    def on_completion(self, number: int) -> None:
+    def on_completion(self, error_number: int) -> None:
         self._chain = 0
-        self._error = number
+        self._error = error_number
         self.writable = True
         self._on_progress()
 

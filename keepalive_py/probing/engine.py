@@ -264,7 +264,7 @@ class Engine:
         """Run one round: work on a cycle until it ends, or for ROUND_TIME."""
         clock = self.clock
         began = clock()
-        self.reactor.pauses.look(began)
+        self.reactor.pauses.heartbeat(began)
         ends = began + ROUND_TIME
         cycle = self._unfinished_cycle or self._cycle()
         self._unfinished_cycle = None
@@ -380,7 +380,7 @@ class Engine:
             if job.repetitions < MAX_REPETITIONS:
                 self._repeat_after_pause(job)
                 return
-            if self.reactor.pauses.dominate(started, ended):
+            if self.reactor.pauses.cover_most_of(started, ended):
                 verdict = Unknown(Reason.LOCAL_ERROR, PAUSED)
         else:
             job.repetitions = 0

@@ -67,21 +67,21 @@ class ExchangeRun:
             self._chain = self._ring.connect(self, sock, self._address, self._exchange.data)
             self._wheel.put(self, now + self._timeout)
 
-    def on_completion(self, number: int) -> None:
-        """Read the reply and end the run, or hand it over. `number` is an errno, or 0 for success."""
+    def on_completion(self, error_number: int) -> None:
+        """Read the reply and end the run, or hand it over. `error_number` is an errno, or 0 for success."""
         sock = self._socket
         exchange = self._exchange
         reply = None
         assert sock is not None
         self._wheel.take(self)
         self._chain = 0
-        if not number:
+        if not error_number:
             try:
                 reply = sock.recv(exchange.LIMIT)
             except BlockingIOError:  # poll(2) has reported a datagram whose checksum then proved wrong
                 pass
             except OSError as error:
-                number = error.errno or 0
+                error_number = error.errno or 0
             else:
                 verdict = exchange.recognize(reply)
                 if verdict is not None:
@@ -92,7 +92,7 @@ class ExchangeRun:
         elif self._kind == socket.SOCK_DGRAM:
             return self._start_over(sock)
         _run, connection = self._hand_over(reply)
-        return connection.on_completion(number)
+        return connection.on_completion(error_number)
 
     def expire(self, now: float) -> None:
         run, _connection = self._hand_over(None)

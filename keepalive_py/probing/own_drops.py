@@ -78,7 +78,7 @@ class OwnDrops:
             began = time.monotonic() - request.timeout
             lacked_entries = self._without_entry.risen_at >= began
             lacked_ports = shares_ports and self._without_port.risen_at >= began
-            return (lacked_entries or lacked_ports) and not _has_left(request, local)
+            return (lacked_entries or lacked_ports) and not _syn_was_sent(request, local)
         except (KeepaliveError, OSError):  # as without CAP_NET_ADMIN
             return is_conntrack_full()
 
@@ -100,7 +100,7 @@ class OwnDrops:
 OWN_DROPS: Final = OwnDrops()
 
 
-def _has_left(request: Connect, local: SockAddr) -> bool:
+def _syn_was_sent(request: Connect, local: SockAddr) -> bool:
     """Return whether conntrack has seen a SYN of this connection leave, and early enough for an answer."""
     if not local:
         return False

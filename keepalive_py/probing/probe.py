@@ -96,33 +96,33 @@ class ProbeRun:
     There are three times:
 
     - `deadline` is the timeout of the present operation.
-    - `_end` limits the whole run.
-    - `_alarm` is when the timer wheel calls `expire`, which may be before the deadline.
+    - `_run_deadline` limits the whole run.
+    - `_timer_at` is when the timer wheel calls `expire`, which may be before the deadline.
 
     A server that keeps sending must not starve the other checks, so reading is limited:
 
     - A *turn* is one uninterrupted period of reading. After TURN_TIME the run goes into the reactor's
       *backlog*, a queue of callbacks that run after the other events.
-    - Once its turns have taken FREE_TIME in all, the run also *rests* after each SLICE_TIME. The events of
-      its socket are muted until the time that `long_runs` gives it.
+    - Once its turns have taken FREE_TIME in all, the run is also *throttled* after each SLICE_TIME. The
+      events of its socket are muted until the time that `long_runs` gives it.
 
-    The server is not to blame for the time in the backlog, at rest or in the queue of calculations, so that
-    time is added to `deadline` and `_end`. The time spent on reading is not added, so an endless reply still
-    times out.
+    The server is not to blame for the time in the backlog, throttled or in the queue of calculations, so that
+    time is added to `deadline` and `_run_deadline`. The time spent on reading is not added, so an endless
+    reply still times out.
     """
 
     __slots__ = (
-        "_alarm",
-        "_awaited",
-        "_end",
         "_generator",
         "_is_in_backlog",
-        "_is_resting",
+        "_is_throttled",
         "_on_finished",
         "_operation",
+        "_run_deadline",
         "_time_used",
+        "_timer_at",
         "_turn_began",
-        "_verdict",
+        "_verdict_before_shutdown",
+        "_waiting_for",
         "_waiting_since",
         "address",
         "connection",
@@ -145,7 +145,7 @@ class ProbeRun:
         self.reactor = context.reactor
         self._on_finished = on_finished
         self.slot = NOT_SCHEDULED
-        self._waiting_since = 0.0  # when the run entered the backlog or began to rest
+        self._waiting_since = 0.0  # when the run entered the backlog or was throttled
         # The following fields survive `_reset`, so that the next run can reuse the address and the packet.
         self.family = 0
         self.datagram_target: Endpoint | None = None  # the target, if the check uses UDP
@@ -162,17 +162,18 @@ class ProbeRun:
         self.connection: Connection | TlsConnection | None = None
         self.task: Task | None = None
         self._operation: Callable[[], Any] | None = None
-        self._awaited = ""
-        self._verdict: Verdict | None = None  # the final verdict, kept here while TLS is being shut down
-        self.has_read = self._is_in_backlog = self._is_resting = False
+        self._waiting_for = ""
+        # The final verdict, kept here while TLS is being shut down.
+        self._verdict_before_shutdown: Verdict | None = None
+        self.has_read = self._is_in_backlog = self._is_throttled = False
         self._time_used = self._turn_began = 0.0
-        self.deadline = self._end = self._alarm = NO_DEADLINE
+        self.deadline = self._run_deadline = self._timer_at = NO_DEADLINE
 
     def start(self, generator: Probe, max_duration: float) -> None:
         self._generator = generator
         if max_duration < NO_DEADLINE:
-            self._end = self.deadline = self.reactor.clock() + max_duration
-        self._run(generator.send, None)
+            self._run_deadline = self.deadline = self.reactor.clock() + max_duration
+        self._resume_generator(generator.send, None)
 
     def take_over(
         self, generator: Probe, connection: RingConnection, started: float, max_duration: float
@@ -180,7 +181,7 @@ class ProbeRun:
         """Continue an `ExchangeRun`, which has already opened the socket and submitted the request.
 
         The generator is advanced past these operations. The caller must then at once call either
-        `connection.on_completion` or `expire`, because no alarm is set here.
+        `connection.on_completion` or `expire`, because no timer is set here.
         """
         opening = next(generator)
         assert isinstance(opening, (Connect, OpenDatagram))
@@ -188,13 +189,13 @@ class ProbeRun:
         self.connection = connection
         self.target = opening.target
         self.opening = opening
-        self._end = started + max_duration
+        self._run_deadline = started + max_duration
         self.deadline = started + opening.timeout
-        self._awaited = CONNECTION
+        self._waiting_for = CONNECTION
         self._operation = connection.finish_connect
         if type(opening) is OpenDatagram:
             next(generator)  # skip the Send, which the ring has performed
-            self._awaited = REPLY
+            self._waiting_for = REPLY
             self.datagram_target = opening.target
             self.sent_at = started
 
@@ -211,7 +212,7 @@ class ProbeRun:
 
     # The generator.
 
-    def _run(self, resume: Callable[[Any], Any], value: Any) -> None:
+    def _resume_generator(self, resume: Callable[[Any], Any], value: Any) -> None:
         """Resume the generator with `value`, and perform its operations until one is pending."""
         generator = self._generator
         assert generator is not None
@@ -258,15 +259,16 @@ class ProbeRun:
     def _finish(self, verdict: Verdict) -> None:
         """Report the verdict.
 
-        With `clean_close`, the verdict is stored and TLS is shut down first. When the shutdown ends, `_run`
-        resumes the finished generator and so calls this method again, which reports the stored verdict.
+        With `clean_close`, the verdict is stored and TLS is shut down first. When the shutdown ends,
+        `_resume_generator` resumes the finished generator and so calls this method again, which reports the
+        stored verdict.
         """
         connection = self.connection
-        if self._verdict is not None:  # the outcome of the TLS shutdown does not matter
-            verdict = self._verdict
+        if self._verdict_before_shutdown is not None:  # the outcome of the TLS shutdown does not matter
+            verdict = self._verdict_before_shutdown
         elif type(connection) is TlsConnection and connection.clean_close:
-            self._verdict = verdict
-            self._end = NO_DEADLINE
+            self._verdict_before_shutdown = verdict
+            self._run_deadline = NO_DEADLINE
             self.wait_for("close_notify", CLOSE_NOTIFY_TIMEOUT, connection.shutdown)
             return self.on_progress()
         self._release()
@@ -277,7 +279,7 @@ class ProbeRun:
             self.connection.close()
         if self.task is not None:
             self.task.cancel()
-        # Removing the alarm now is cheaper than letting it fire later, when this object has left the CPU
+        # Removing the timer now is cheaper than letting it fire later, when this object has left the CPU
         # cache.
         self.reactor.wheel.take(self)
         self._reset()
@@ -285,8 +287,8 @@ class ProbeRun:
     # Events and deadlines.
 
     def on_progress(self) -> None:
-        """Repeat the pending operation, unless the run is in the backlog or rests."""
-        if self._operation is None or self._is_in_backlog or self._is_resting:
+        """Repeat the pending operation, unless the run is in the backlog or throttled."""
+        if self._operation is None or self._is_in_backlog or self._is_throttled:
             return
         self._turn_began = self.reactor.clock()
         if self._time_used >= SLICE_TIME:
@@ -301,7 +303,7 @@ class ProbeRun:
             self._time_used += min(elapsed, SLICE_TIME)
 
     def _take_measured_turn(self) -> None:
-        """Add up the CPU time of the turns, and let a long run rest."""
+        """Add up the CPU time of the turns, and throttle a long run."""
         long_runs = self.reactor.long_runs
         began = long_runs.cpu_clock()
         self._repeat_operation()
@@ -311,12 +313,12 @@ class ProbeRun:
         cost = self._time_used - FREE_TIME
         if cost >= SLICE_TIME:
             self._time_used = FREE_TIME
-            self._set_resting(True)
+            self._set_throttled(True)
             self._waiting_since = self.reactor.clock()
-            self._alarm = long_runs.next_turn(cost, self._waiting_since)
-            self.reactor.wheel.put(self, self._alarm)
+            self._timer_at = long_runs.next_turn(cost, self._waiting_since)
+            self.reactor.wheel.put(self, self._timer_at)
 
-    def gives_way(self) -> bool:
+    def yield_if_turn_over(self) -> bool:
         """Return whether the turn is over.
 
         If so, the run is also put into the backlog, and the caller must return PENDING. The pending operation
@@ -342,13 +344,13 @@ class ProbeRun:
     def postpone(self, seconds: float) -> None:
         """Extend the time limits by the `seconds` for which this node has made the run wait."""
         self.deadline += seconds
-        self._end += seconds
+        self._run_deadline += seconds
 
-    def _set_resting(self, is_resting: bool) -> None:
+    def _set_throttled(self, is_throttled: bool) -> None:
         assert self.connection is not None
-        self._is_resting = is_resting
+        self._is_throttled = is_throttled
         self._is_in_backlog = False
-        self.connection.set_muted(is_resting)
+        self.connection.set_muted(is_throttled)
 
     def _repeat_operation(self) -> None:
         assert self._generator is not None
@@ -360,7 +362,7 @@ class ProbeRun:
             # A failed operation on a UDP socket means that an ICMP error has arrived.
             if self.datagram_target is not None:
                 self.context.icmp_limits.note_error(self.datagram_target, self.sent_at)
-            self._run(self._generator.throw, failure)
+            self._resume_generator(self._generator.throw, failure)
         except LocalProbeError as error:
             self._fail_locally(error)
         except Exception as error:
@@ -368,7 +370,7 @@ class ProbeRun:
         else:
             if result is not PENDING:
                 self._operation = None
-                self._run(self._generator.send, result)
+                self._resume_generator(self._generator.send, result)
 
     def on_result(self, result: Any) -> None:
         """Resume the generator with what a task returned or raised."""
@@ -378,27 +380,27 @@ class ProbeRun:
             self._fail_locally(result)
         else:
             resume = self._generator.throw if isinstance(result, Exception) else self._generator.send
-            self._run(resume, result)
+            self._resume_generator(resume, result)
 
     def expire(self, now: float) -> None:
-        """Handle the alarm of the wheel. The deadline may have been moved since it was set."""
-        self._alarm = NO_DEADLINE
+        """Handle the timer of the wheel. The deadline may have been moved since it was set."""
+        self._timer_at = NO_DEADLINE
         failure_type = ProbeFailed
-        if self._is_resting:
-            self._set_resting(False)
+        if self._is_throttled:
+            self._set_throttled(False)
             self._end_waiting()
-        if now >= self.deadline and self._awaited is CONNECTION:
+        if now >= self.deadline and self._waiting_for is CONNECTION:
             self._extend_for_reply()
-        elif now >= self.deadline and self._awaited is FIRST_DATAGRAM:
+        elif now >= self.deadline and self._waiting_for is FIRST_DATAGRAM:
             self._extend_for_neighbour()
             assert self.datagram_target is not None
             if not self.context.icmp_limits.note_silence(self.datagram_target, self.sent_at):
                 failure_type = SilenceInDoubt
         # The steps above may have extended the deadline.
         if now < self.deadline:
-            if self.deadline < self._alarm and not self._is_resting:
-                self._set_alarm()
-        elif self._awaited is CONNECTION and self._may_be_own_drop():
+            if self.deadline < self._timer_at and not self._is_throttled:
+                self._set_timer()
+        elif self._waiting_for is CONNECTION and self._may_be_dropped_locally():
             self._fail_locally(LocalProbeError(Reason.LOCAL_ERROR, CONNTRACK_FULL))
         else:
             assert self._generator is not None
@@ -406,9 +408,11 @@ class ProbeRun:
             if self.task is not None:
                 self.task.cancel()
                 self.task = None
-            self._run(self._generator.throw, failure_type(Reason.TIMEOUT, f"no {self._awaited} in time"))
+            self._resume_generator(
+                self._generator.throw, failure_type(Reason.TIMEOUT, f"no {self._waiting_for} in time")
+            )
 
-    def _may_be_own_drop(self) -> bool:
+    def _may_be_dropped_locally(self) -> bool:
         """Return whether this host's conntrack may have dropped the SYN that has timed out."""
         # A half-open check is exempt: if its raw SYN is dropped, sendto(2) fails at once.
         if not isinstance(self.opening, Connect):
@@ -427,13 +431,13 @@ class ProbeRun:
             return
         seconds = connection.time_to_connect()
         if seconds is not None:
-            self._awaited = REPLY
-            self.deadline = min(self.deadline + seconds, self._end)
+            self._waiting_for = REPLY
+            self.deadline = min(self.deadline + seconds, self._run_deadline)
 
     def _extend_for_neighbour(self) -> None:
         """Wait longer if the datagram has not left this host, because ARP or neighbour discovery is
         pending."""
-        self._awaited = REPLY
+        self._waiting_for = REPLY
         if isinstance(self.connection, Connection) and self.connection.has_queued_bytes():
             self.limit_time(NEIGHBOUR_TIMEOUT)
 
@@ -442,24 +446,24 @@ class ProbeRun:
 
         A negative `timeout` (REMAINING) keeps the deadline of the previous operation.
         """
-        self._awaited = awaited
+        self._waiting_for = awaited
         self._operation = operation
         if timeout >= 0.0:
             self.limit_time(timeout)
         if self.deadline == NO_DEADLINE:
             raise LocalProbeError(Reason.BUG, "an operation without a time limit")
-        # An earlier alarm is not moved: most probes end before it, and otherwise `expire` sets the next
-        # alarm.
-        if self.deadline < self._alarm:
-            self._set_alarm()
+        # An earlier timer is not moved: most probes end before it, and otherwise `expire` sets the next
+        # timer.
+        if self.deadline < self._timer_at:
+            self._set_timer()
         return PENDING
 
     def limit_time(self, seconds: float) -> None:
         deadline = self.reactor.clock() + seconds
-        self.deadline = deadline if deadline < self._end else self._end
+        self.deadline = deadline if deadline < self._run_deadline else self._run_deadline
 
-    def _set_alarm(self) -> None:
-        self._alarm = self.deadline
+    def _set_timer(self) -> None:
+        self._timer_at = self.deadline
         self.reactor.wheel.put(self, self.deadline)
 
 
@@ -505,7 +509,7 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
 def _start_tls(run: ProbeRun, request: StartTls) -> Any:
     assert isinstance(run.connection, Connection)
     files = request.files or run.context.ssl_files
-    tls = TlsConnection(run.connection, request, files, run.gives_way)
+    tls = TlsConnection(run.connection, request, files, run.yield_if_turn_over)
     run.connection = tls
     return _result_or_wait(run, "end of the TLS handshake", request.timeout, tls.handshake(), tls.handshake)
 
@@ -542,7 +546,7 @@ def _receive(run: ProbeRun, request: Receive) -> Any:
     connection.limit = request.limit
     awaited = FIRST_DATAGRAM if request.awaits_neighbour else REPLY
     # From the second read on, end the turn if it has lasted too long.
-    if run.has_read and run.gives_way():
+    if run.has_read and run.yield_if_turn_over():
         return run.wait_for(awaited, request.timeout, connection.receive)
     run.has_read = True
     return _result_or_wait(run, awaited, request.timeout, connection.receive(), connection.receive)

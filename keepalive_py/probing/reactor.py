@@ -40,14 +40,14 @@ class Wheel:
     bucket of its tick, so that `put` and `take` are one dictionary operation each.
     """
 
-    __slots__ = ("_buckets", "_order", "_per_second", "tick")
+    __slots__ = ("_buckets", "_slot_heap", "_per_second", "tick")
 
     def __init__(self, tick: float) -> None:
         self.tick = tick
         self._per_second = 1.0 / tick
         # The entries by slot, which is their time in ticks. Each bucket is a dictionary used as a set.
         self._buckets: dict[int, dict[Entry, None]] = {}
-        self._order: list[int] = []  # a heap of the keys of `_buckets`
+        self._slot_heap: list[int] = []  # a heap of the keys of `_buckets`
 
     def put(self, entry: Entry, when: float) -> None:
         """Insert an entry, or move it."""
@@ -57,7 +57,7 @@ class Wheel:
         bucket = self._buckets.get(slot)
         if bucket is None:
             bucket = self._buckets[slot] = {}
-            heapq.heappush(self._order, slot)
+            heapq.heappush(self._slot_heap, slot)
         bucket[entry] = None
         entry.slot = slot
 
@@ -69,8 +69,8 @@ class Wheel:
 
     def pop(self, now: float) -> Entry | None:
         """Remove and return one entry that is due."""
-        while self._order:
-            slot = self._order[0]
+        while self._slot_heap:
+            slot = self._slot_heap[0]
             if slot * self.tick > now + ROUNDING:
                 return None
             bucket = self._buckets[slot]
@@ -83,15 +83,15 @@ class Wheel:
 
     def next(self) -> float | None:
         """Return the first deadline, None if the wheel is empty."""
-        while self._order:
-            slot = self._order[0]
+        while self._slot_heap:
+            slot = self._slot_heap[0]
             if self._buckets[slot]:
                 return slot * self.tick
             self._drop_first()
         return None
 
     def _drop_first(self) -> None:
-        del self._buckets[heapq.heappop(self._order)]
+        del self._buckets[heapq.heappop(self._slot_heap)]
 
 
 class Loop(Protocol):

@@ -30,8 +30,8 @@ from typing import Final, Protocol
 __all__ = ["CompletionHandler", "Ring", "open_ring"]
 
 # System calls, with the same numbers on all architectures but Alpha.
-SETUP: Final = 425
-ENTER: Final = 426
+SYS_IO_URING_SETUP: Final = 425
+SYS_IO_URING_ENTER: Final = 426
 
 SUBMIT_ALL: Final = 1 << 7  # IORING_SETUP_SUBMIT_ALL
 COOP_TASKRUN: Final = 1 << 8  # IORING_SETUP_COOP_TASKRUN
@@ -66,7 +66,7 @@ SQES_OFFSET: Final = 0x10000000
 SQE: Final = Struct("=BBHiQQIIQ24x")  # opcode, flags, ioprio, fd, offset, address, length, options, user_data
 CHAIN: Final = Struct("=" + 3 * SQE.format[1:])  # three entries with a single call of `pack_into`
 CQE: Final = Struct("=QiI")  # user_data, result, flags
-COUNTER: Final = (1 << 32) - 1  # a mask: heads and tails are unsigned 32-bit numbers that wrap around
+UINT32_MASK: Final = (1 << 32) - 1  # a mask: heads and tails are unsigned 32-bit numbers that wrap around
 # The queues need acquire and release barriers (io_uring(7)), which Python does not have. These processors
 # keep the order of loads, and of stores, without them. Arm, POWER and RISC-V do not.
 ORDERED_MACHINES: Final = frozenset({"x86_64", "i386", "i486", "i586", "i686", "s390x"})
@@ -82,8 +82,8 @@ _enter.argtypes = [ctypes.c_long, *[ctypes.c_uint] * 4, ctypes.c_void_p, ctypes.
 
 
 class CompletionHandler(Protocol):
-    def on_completion(self, number: int) -> None:
-        """Handle the end of a chain. `number` is an errno, or 0 for success."""
+    def on_completion(self, error_number: int) -> None:
+        """Handle the end of a chain. `error_number` is an errno, or 0 for success."""
 
 
 def open_ring(engine: str, warn: Callable[[str], None]) -> Ring | None:
@@ -112,7 +112,7 @@ class Ring:
     def __init__(self) -> None:
         parameters = (ctypes.c_uint32 * PARAMETER_WORDS)()
         parameters[SETUP_FLAGS] = SUBMIT_ALL | COOP_TASKRUN
-        self.fd: int = _setup(SETUP, ENTRIES, ctypes.addressof(parameters))
+        self.fd: int = _setup(SYS_IO_URING_SETUP, ENTRIES, ctypes.addressof(parameters))
         if self.fd < 0:
             number = ctypes.get_errno()
             raise OSError(number, os.strerror(number))
@@ -127,7 +127,7 @@ class Ring:
         self._sq_flags = parameters[SQ_FLAGS_AT] // WORD_SIZE
         self._cq_head = parameters[CQ_HEAD_AT] // WORD_SIZE
         self._cq_tail = parameters[CQ_TAIL_AT] // WORD_SIZE
-        self._completions = parameters[CQES_AT]  # the byte offset of the first CQE
+        self._cqes_offset = parameters[CQES_AT]  # the byte offset of the first CQE
         self._completions_mask = completions - 1
         # The SQ holds indexes of entries. Entries are used in order, so it is filled only once.
         sq_array = parameters[SQ_ARRAY_AT] // WORD_SIZE
@@ -137,8 +137,8 @@ class Ring:
         self.finished: list[SocketType] = []
         self._tail = 0  # counts the entries that were queued
         self._submitted = 0  # counts those that the kernel has taken
-        self._number = 1  # of the next chain
-        self._first_queued = 1  # the number of the first chain that is not submitted
+        self._next_chain = 1  # of the next chain
+        self._first_unsubmitted_chain = 1  # the number of the first chain that is not submitted
         # The pending chains by number: (handler, memory, socket, whether the chain only connects). The
         # handler is None after `cancel`. The memory has the address and the request. The kernel reads it
         # later, so this reference must keep it alive.
@@ -150,7 +150,7 @@ class Ring:
         self._queues.close()
         self._entries.close()
         os.close(self.fd)
-        for _handler, _memory, sock, _is_bare in self._pending.values():
+        for _handler, _memory, sock, _only_connects in self._pending.values():
             sock.close()
         self._pending.clear()
         self._close_finished()
@@ -159,36 +159,36 @@ class Ring:
         """Connect, and with a `request` send it and wait for the reply. Returns a number for `cancel`."""
         offset = self._reserve(3 if request else 1)
         fd = sock.fileno()
-        number = self._number
+        chain = self._next_chain
         length = len(address)
-        self._number = number + 1
+        self._next_chain = chain + 1
         memory = array("B", address + request)
         start, _length = memory.buffer_info()
-        self._pending[number] = (handler, memory, sock, not request)
+        self._pending[chain] = (handler, memory, sock, not request)
         if request:
             CHAIN.pack_into(
                 self._entries, offset,
-                CONNECT, LINKED, 0, fd, length, start, 0, 0, number,
-                SEND, LINKED, 0, fd, 0, start + length, len(request), socket.MSG_WAITALL, number,
-                POLL_ADD, 0, 0, fd, 0, 0, 0, select.POLLIN, number,
+                CONNECT, LINKED, 0, fd, length, start, 0, 0, chain,
+                SEND, LINKED, 0, fd, 0, start + length, len(request), socket.MSG_WAITALL, chain,
+                POLL_ADD, 0, 0, fd, 0, 0, 0, select.POLLIN, chain,
             )  # fmt: skip
         else:
-            SQE.pack_into(self._entries, offset, CONNECT, 0, 0, fd, length, start, 0, 0, number)
-        return number
+            SQE.pack_into(self._entries, offset, CONNECT, 0, 0, fd, length, start, 0, 0, chain)
+        return chain
 
-    def redirect(self, number: int, handler: CompletionHandler | None) -> None:
+    def redirect(self, chain: int, handler: CompletionHandler | None) -> None:
         """Give the completion of a chain to another handler."""
-        self._pending[number] = (handler, *self._pending[number][1:])
+        self._pending[chain] = (handler, *self._pending[chain][1:])
 
-    def cancel(self, number: int) -> None:
+    def cancel(self, chain: int) -> None:
         """End a chain without calling its handler, and close the socket.
 
         The socket is closed only when the chain has completed. The kernel looks up the descriptor anew for
         each entry of the chain, so after an earlier close it could act on another probe's socket with that
         number.
         """
-        self.redirect(number, None)
-        SQE.pack_into(self._entries, self._reserve(1), ASYNC_CANCEL, SKIP_SUCCESS, 0, -1, 0, number, 0, 0, 0)
+        self.redirect(chain, None)
+        SQE.pack_into(self._entries, self._reserve(1), ASYNC_CANCEL, SKIP_SUCCESS, 0, -1, 0, chain, 0, 0, 0)
         self.submit()
 
     def _reserve(self, count: int) -> int:
@@ -207,12 +207,12 @@ class Ring:
 
     def submit(self) -> None:
         """Pass the queued entries to the kernel."""
-        self._words[self._sq_tail] = self._tail & COUNTER
-        count = _enter(ENTER, self.fd, self._tail - self._submitted, 0, GETEVENTS, None, 0)
+        self._words[self._sq_tail] = self._tail & UINT32_MASK
+        count = _enter(SYS_IO_URING_ENTER, self.fd, self._tail - self._submitted, 0, GETEVENTS, None, 0)
         if count > 0:
             self._submitted += count
         if self._submitted == self._tail:
-            self._first_queued = self._number
+            self._first_unsubmitted_chain = self._next_chain
 
     def dispatch(self) -> Iterator[None]:
         """Submit, and report all completions. Yields after each, so that the caller can pause."""
@@ -226,10 +226,10 @@ class Ring:
             head = words[self._cq_head]
             if head == words[self._cq_tail] and not self._fetch_overflow():
                 break
-            offset = self._completions + (head & self._completions_mask) * CQE.size
-            number, result, _flags = CQE.unpack_from(self._queues, offset)
-            words[self._cq_head] = (head + 1) & COUNTER
-            self._complete(number, -result if result < 0 else 0)
+            offset = self._cqes_offset + (head & self._completions_mask) * CQE.size
+            chain, result, _flags = CQE.unpack_from(self._queues, offset)
+            words[self._cq_head] = (head + 1) & UINT32_MASK
+            self._complete(chain, -result if result < 0 else 0)
             yield
         self._close_finished()
 
@@ -245,13 +245,13 @@ class Ring:
             sock.close()
         self.finished.clear()
 
-    def _complete(self, number: int, error: int) -> None:
+    def _complete(self, chain: int, error: int) -> None:
         """Pass the result of a chain to its handler, or close the socket if the chain was cancelled."""
-        handler, _memory, sock, is_bare = self._pending.pop(number, NOT_PENDING)
+        handler, _memory, sock, only_connects = self._pending.pop(chain, NOT_PENDING)
         if handler is not None and sock is not None:
             # Linux 6.12 reports success for a failed connect if an ICMP error arrives while it holds the
             # socket's lock. A chain with a request notices that when it sends. A bare connect must ask.
-            if not error and is_bare:
+            if not error and only_connects:
                 error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             handler.on_completion(error)
         elif sock is not None:
@@ -260,5 +260,5 @@ class Ring:
     def _drop_queued(self) -> None:
         """Report an error of this host for entries that the kernel does not take, for lack of memory."""
         self._tail = self._submitted
-        for number in range(self._first_queued, self._number):
-            self._complete(number, errno.ENOBUFS)
+        for chain in range(self._first_unsubmitted_chain, self._next_chain):
+            self._complete(chain, errno.ENOBUFS)

@@ -62,7 +62,7 @@ def index_of(interface: str | None) -> int:
         raise local_error(error.errno or errno.ENODEV, f"interface {interface}") from None
 
 
-def make_room(sock: SocketType) -> None:
+def enlarge_buffers(sock: SocketType) -> None:
     """Raise the buffer limits of a socket that all targets share. The limits themselves take no memory.
 
     Packets that wait for the ARP reply of a dead neighbour count against the send buffer, and the errors

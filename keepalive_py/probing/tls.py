@@ -99,21 +99,33 @@ def _lenient(context: ssl.SSLContext) -> ssl.SSLContext:
 class TlsConnection:
     """The client side of TLS over a `Connection`, with the same operations.
 
-    The callback `gives_way` returns True when the run has read for long enough and other checks should
-    proceed. Reading then stops with PENDING. Without that, a server that sends empty records without end
-    would block the event loop.
+    The callback `yield_if_turn_over` returns True when the run has read for long enough and other checks
+    should proceed. Reading then stops with PENDING. Without that, a server that sends empty records without
+    end would block the event loop.
     """
 
-    __slots__ = ("_connection", "_gives_way", "_incoming", "_outgoing", "_tls", "clean_close", "limit")
+    __slots__ = (
+        "_connection",
+        "_incoming",
+        "_outgoing",
+        "_tls",
+        "_yield_if_turn_over",
+        "clean_close",
+        "limit",
+    )
 
     def __init__(
-        self, connection: Connection, request: StartTls, files: SslFiles | None, gives_way: Callable[[], bool]
+        self,
+        connection: Connection,
+        request: StartTls,
+        files: SslFiles | None,
+        yield_if_turn_over: Callable[[], bool],
     ) -> None:
         server_name = request.server_name
         self.clean_close = request.clean_close
         self.limit = 0
         self._connection = connection
-        self._gives_way = gives_way
+        self._yield_if_turn_over = yield_if_turn_over
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         if not entropy.is_available():
@@ -178,7 +190,7 @@ class TlsConnection:
             flushed = self.flush()
             if result is not PENDING:
                 return result
-            if flushed is PENDING or (has_read and self._gives_way()):
+            if flushed is PENDING or (has_read and self._yield_if_turn_over()):
                 return PENDING
             data = self._connection.receive()
             has_read = True

@@ -25,7 +25,7 @@ from keepalive_py.kernel.raw_tcp import attach, to_port
 from keepalive_py.net import Address, Endpoint, family_of, parse_address
 from keepalive_py.probing.errno_map import LocalProbeError, classify_errno
 from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
-from keepalive_py.probing.sockets import ask_for_relay, index_of, make_room, open_socket, sockaddr
+from keepalive_py.probing.sockets import ask_for_relay, enlarge_buffers, index_of, open_socket, sockaddr
 from keepalive_py.wire.tcp import ACK, RST, SYN, Segment, encode
 
 __all__ = ["HalfOpenCheck", "HalfOpenSockets"]
@@ -47,7 +47,7 @@ class HalfOpenCheck:
     """
 
     __slots__ = (
-        "_delay",
+        "_retransmit_delay",
         "_segment",
         "_socket",
         "_ticket",
@@ -61,7 +61,7 @@ class HalfOpenCheck:
 
     def __init__(self, syn_socket: SynSocket, request: SendSyn, on_result: OnResult) -> None:
         self._socket = syn_socket
-        self._delay = 0.0  # until the next retransmission
+        self._retransmit_delay = 0.0  # until the next retransmission
         self._ticket = request.source.ticket  # for a check of a virtual address: see `ask_for_relay`
         self.port = request.target.port
         self.address = sockaddr(Endpoint(request.target.address, 0), request.source.interface)
@@ -81,7 +81,7 @@ class HalfOpenCheck:
         except OSError as error:
             self.is_valid = False
             raise classify_errno(error.errno or 0, "SYN") from None
-        self._delay = FIRST_RETRY_DELAY
+        self._retransmit_delay = FIRST_RETRY_DELAY
         self._socket.waiting[self.sequence] = self
         self._socket.reactor.wheel.put(self, self._socket.reactor.clock() + FIRST_RETRY_DELAY)
 
@@ -92,8 +92,8 @@ class HalfOpenCheck:
     def expire(self, now: float) -> None:
         with suppress(OSError):  # the timeout of the probe decides
             self.send()
-        self._delay *= 2
-        self._socket.reactor.wheel.put(self, now + self._delay)
+        self._retransmit_delay *= 2
+        self._socket.reactor.wheel.put(self, now + self._retransmit_delay)
 
     def cancel(self) -> None:
         """Stop waiting without an answer, as at the timeout. The next run needs a new check."""
@@ -141,25 +141,25 @@ class SynSocket:
         self.waiting: dict[int, HalfOpenCheck] = {}  # by sequence number
         bound = Source(address, source.port, source.interface, source.mark)
         family = family_of(address)
-        self._port = open_socket(family, socket.SOCK_STREAM, bound)
-        self.source = Endpoint(address, self._port.getsockname()[1])
+        self._port_reservation = open_socket(family, socket.SOCK_STREAM, bound)
+        self.source = Endpoint(address, self._port_reservation.getsockname()[1])
         unbound_port = replace(bound, port=0)
         try:
             self.raw = open_socket(family, socket.SOCK_RAW, unbound_port, socket.IPPROTO_TCP)
         except LocalProbeError as error:
-            self._port.close()
+            self._port_reservation.close()
             # An error without a more specific reason is taken for the missing permission for raw sockets.
             if error.reason is Reason.LOCAL_ERROR:
                 error = LocalProbeError(Reason.LOCAL_ERROR, NEEDS_CAPABILITY)
             raise error from None
-        make_room(self.raw)
+        enlarge_buffers(self.raw)
         attach(self.raw, to_port(self.source))
         reactor.add(self.raw.fileno(), self)
 
     def close(self) -> None:
         self.reactor.remove(self.raw.fileno())
         self.raw.close()
-        self._port.close()
+        self._port_reservation.close()
 
     def on_ready(self, events: int) -> None:
         for _ in range(MAX_PACKETS):

@@ -22,7 +22,7 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint, Family, family_of
 from keepalive_py.probing.errno_map import PEER_ERRORS, LocalProbeError, classify_errno
 from keepalive_py.probing.reactor import Reactor
-from keepalive_py.probing.sockets import IP_RECVERR, index_of, make_room, open_socket, sockaddr
+from keepalive_py.probing.sockets import IP_RECVERR, enlarge_buffers, index_of, open_socket, sockaddr
 from keepalive_py.wire.icmp import HEADER, REPLY, echo_encoder, parse_echo
 from keepalive_py.wire.padding import payload
 
@@ -34,7 +34,7 @@ MAX_PACKET_SIZE: Final = 65535
 HEADERS_SIZE: Final = 68  # bytes read of a reply: the longest IPv4 header and the ICMP header
 # ICMP types that do not fail a check: source quench and redirect. After them the request was forwarded all
 # the same (RFC 1122 section 3.2.2).
-ADVICE: Final = {Family.INET: (4, 5), Family.INET6: (137,)}
+ADVISORY_TYPES: Final = {Family.INET: (4, 5), Family.INET6: (137,)}
 PROTOCOL: Final = {Family.INET: socket.IPPROTO_ICMP, Family.INET6: socket.IPPROTO_ICMPV6}
 SO_EE_ORIGIN_LOCAL: Final = 1  # linux/errqueue.h
 EXTENDED_ERROR: Final = struct.Struct("=IBBBxII")  # struct sock_extended_err of linux/errqueue.h
@@ -103,11 +103,11 @@ class EchoSocket:
         self._identifier = secrets.randbelow(0xFFFF) + 1  # replaced by the kernel if the socket is not raw
         self._sequence = 0
         self._has_ip_header = self._is_raw and family is Family.INET
-        self._reply = REPLY[family]
+        self._reply_type = REPLY[family]
         self._encoders: dict[int, Callable[[int], bytes]] = {}  # by the size of the payload
         self.pending: dict[int, PendingEcho] = {}
         self._socket.setsockopt(*IP_RECVERR[family], 1)
-        make_room(self._socket)
+        enlarge_buffers(self._socket)
         reactor.add(self._socket.fileno(), self)
 
     def close(self) -> None:
@@ -161,7 +161,7 @@ class EchoSocket:
         if len(packet) < start + HEADER.size:
             return
         kind, code, _checksum, identifier, sequence = HEADER.unpack_from(packet, start)
-        if kind != self._reply or code or (self._is_raw and identifier != self._identifier):
+        if kind != self._reply_type or code or (self._is_raw and identifier != self._identifier):
             return
         request = self.pending.get(sequence)
         if request is not None and request.address[0] == address.partition("%")[0]:
@@ -191,7 +191,7 @@ class EchoSocket:
         if (
             quoted is None
             or origin == SO_EE_ORIGIN_LOCAL
-            or kind in ADVICE[self._family]
+            or kind in ADVISORY_TYPES[self._family]
             or number == EMSGSIZE
         ):
             return

@@ -82,7 +82,7 @@ class ScriptRun:
         # `probing.pauses`). It watches for them only while `timed_runs` is above zero.
         reactor = self.launcher.reactor
         self._started_at = reactor.clock()
-        reactor.pauses.look(self._started_at)
+        reactor.pauses.heartbeat(self._started_at)
         try:
             self._child = self.launcher.launch(self.script.script, timeout, self._on_exit)
         except (ProbeFailed, LocalProbeError) as error:
@@ -122,7 +122,7 @@ class ScriptRun:
         self._paused_failures += 1
         if self._paused_failures <= MAX_REPETITIONS:
             return True
-        return reactor.pauses.dominate(self._started_at, reactor.clock())
+        return reactor.pauses.cover_most_of(self._started_at, reactor.clock())
 
     def _on_verdict(self, verdict: Verdict, started: float, ended: float) -> float:
         """Count the result of the check, and return the seconds until its next run."""

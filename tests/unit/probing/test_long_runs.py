@@ -192,7 +192,7 @@ def test_tls_gives_way_while_records_have_no_data():
             return next(self.pieces)
 
     drip = Drip()
-    tls = TlsConnection(drip, StartTls(), None, gives_way=lambda: drip.reads >= 10)
+    tls = TlsConnection(drip, StartTls(), None, yield_if_turn_over=lambda: drip.reads >= 10)
 
     assert tls.handshake() is PENDING
     assert drip.reads == 10

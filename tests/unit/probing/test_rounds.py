@@ -95,7 +95,7 @@ def test_a_reply_that_waits_for_its_turn_is_no_timeout(waiting):
 
 
 @BOTH_ENGINES
-def test_the_work_for_other_checks_does_not_excuse_a_silent_server(waiting):
+def test_the_work_for_other_checks_does_not_exempt_a_silent_server(waiting):
     rig, peers = waiting(200, timeout=1.0)
     for peer in peers[1:]:
         peer.send(b"!")

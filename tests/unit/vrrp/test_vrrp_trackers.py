@@ -88,7 +88,7 @@ async def test_a_script_that_keeps_failing_counts_on_a_host_that_is_often_late()
         assert values == []
         for step in [0.25] * 14 + [1.5]:
             launcher.now += step
-            launcher.reactor.pauses.look(launcher.now)
+            launcher.reactor.pauses.heartbeat(launcher.now)
         results(trackers, launcher, Exit(signal=15, timed_out=True))
         trackers.runs["s"].start()
     trackers.runs["s"].stop()
