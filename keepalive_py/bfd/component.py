@@ -23,8 +23,8 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.subprocesses import Process, start_python
 from keepalive_py.system.succession import Predecessor
 
-STAND_IN: Final = "keepalive_py.bfd.stand_in"
-START_TIMEOUT: Final = 60.0  # s, of the stand-in
+HELPER_MODULE: Final = "keepalive_py.bfd.stand_in"
+START_TIMEOUT: Final = 60.0  # s, of the helper
 
 OnVerdict = Callable[[CheckerState, Verdict], None]
 OpenSpeaker = Callable[[Report, asyncio.AbstractEventLoop], SpeakerThread]
@@ -34,7 +34,7 @@ class BfdChecks(Component):
     """The daemon's component that runs the BFD sessions, and passes their states to the BFD_CHECKs and VRRP.
 
     `checkers` returns the current checks that are driven by events, and `on_verdict` takes their results.
-    During an upgrade in place, a helper process, the *stand-in*, keeps the sessions up.
+    During an upgrade in place, a helper process keeps the sessions up.
     """
 
     name = "bfd"
@@ -55,9 +55,9 @@ class BfdChecks(Component):
         self._conflicts: dict[str, str] = {}
         self._instances: Mapping[str, BfdInstance] = {}
         self._condition = Condition()
-        # The stand-in's handle and process. It is a `Predecessor` from the view of the next daemon.
-        self._stand_in: Predecessor | None = None
-        self._process: Process | None = None
+        # The helper's handle and process. It is a `Predecessor` from the view of the next daemon.
+        self._helper: Predecessor | None = None
+        self._helper_process: Process | None = None
 
     async def configure(self, config: Config) -> None:
         """Run the sessions that checks and VRRP depend on.
@@ -79,10 +79,10 @@ class BfdChecks(Component):
         self._condition.retain(f"bfd_instance {name}" for name in (used & instances.keys()) - changed)
         used -= self._conflicts.keys()
         self._has_sessions = not used.isdisjoint(instances)
-        # After an upgrade, take over the sessions that the stand-in has kept up.
-        stand_in = succession.find("BFD")
-        if stand_in is not None:
-            self.speaker.resume(stand_in)
+        # After an upgrade, take over the sessions that the helper has kept up.
+        helper = succession.find("BFD")
+        if helper is not None:
+            self.speaker.resume(helper)
         self.speaker.apply({name: instances[name] for name in used if name in instances})
         for name, why in self._conflicts.items():
             self._on_session_change(name, Unknown(Reason.LOCAL_ADDRESS, f"not started: {why}"))
@@ -116,7 +116,7 @@ class BfdChecks(Component):
     async def prepare_upgrade(self) -> str:
         """Start the process that runs the sessions between the old and the new daemon. Return why that
         failed, or ""."""
-        self._dismiss_stand_in()
+        self._dismiss_helper()
         if not self._has_sessions:
             return ""
         why = succession.find_blocker()
@@ -125,33 +125,33 @@ class BfdChecks(Component):
         try:
             ours, theirs = socket.socketpair()
             with theirs:
-                self._process = start_python(STAND_IN, theirs.fileno())
-            self._stand_in = Predecessor(self._process.pid, ours)
+                self._helper_process = start_python(HELPER_MODULE, theirs.fileno())
+            self._helper = Predecessor(self._helper_process.pid, ours)
             if await asyncio.wait_for(succession.next_request(ours), START_TIMEOUT):
                 return ""
             why = "it has ended"
         except OSError as error:
             why = error.strerror or "timeout"
-        self._dismiss_stand_in()
+        self._dismiss_helper()
         return f"cannot start the process that continues the BFD sessions: {why}"
 
-    def _dismiss_stand_in(self) -> None:
-        if self._stand_in is not None:
-            self._stand_in.dismiss(cleans_up=False)
-            self._stand_in = None
+    def _dismiss_helper(self) -> None:
+        if self._helper is not None:
+            self._helper.dismiss(cleans_up=False)
+            self._helper = None
 
     async def release(self, *, keep_table: bool) -> None:
         self._checks = {}
 
     async def close(self, *, keep_table: bool) -> None:
         self._checks = {}
-        if self._stand_in is not None and keep_table:
-            # The daemon is being upgraded: pass the sessions to the stand-in, and leave that to the next
+        if self._helper is not None and keep_table:
+            # The daemon is being upgraded: pass the sessions to the helper, and leave that to the next
             # daemon.
-            self.speaker.close(self._stand_in.end)
-            self._stand_in.leave("BFD")
+            self.speaker.close(self._helper.end)
+            self._helper.leave("BFD")
         else:
-            self._dismiss_stand_in()
+            self._dismiss_helper()
             self.speaker.close()
 
 

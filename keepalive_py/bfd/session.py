@@ -52,22 +52,22 @@ class Session:
     packets of `to_send`. `discriminator` is ours, unique on this host and not 0. `random` returns a number
     from 0 to 1.
 
-    When the intervals change, `_held_tx` and `_held_rx` keep the old ones until the Poll Sequence ends, and
-    the safer of old and new applies. Otherwise they are infinity and 0, which have no effect in `min` and
-    `max`.
+    When the intervals change, `_tx_before_poll` and `_rx_before_poll` keep the old ones until the Poll
+    Sequence ends, and the safer of old and new applies. Otherwise they are infinity and 0, which have no
+    effect in `min` and `max`.
     """
 
     __slots__ = (
         "_detect_at",
-        "_held_rx",
-        "_held_tx",
         "_outbox",
         "_planned_interval",
         "_polling",
         "_random",
+        "_rx_before_poll",
         "_sent_at",
         "_transitions",
         "_transmit_at",
+        "_tx_before_poll",
         "diagnostic",
         "discriminator",
         "instance",
@@ -114,7 +114,7 @@ class Session:
             self._end_poll()
         after = TRANSITIONS.get((self.state, packet.state))
         if after is not None:
-            self._move(after, Diagnostic.NONE if after > State.DOWN else Diagnostic.NEIGHBOR_DOWN)
+            self._change_state(after, Diagnostic.NONE if after > State.DOWN else Diagnostic.NEIGHBOR_DOWN)
         self._detect_at = now + self.detection_time
         if packet.poll:
             self._outbox.append(encode(self._packet(final=True)))
@@ -135,7 +135,7 @@ class Session:
     def wake(self, now: float, *, has_backlog: bool = False) -> None:
         """Queue packets that are due. Detect the loss of the neighbor, unless its packets may be unread."""
         if self._detect_at <= now and not has_backlog:
-            self._lost(now)
+            self._on_detection_timeout(now)
         if self._transmit_at <= now:
             self._send(now)
 
@@ -152,13 +152,13 @@ class Session:
         self.instance = instance
         if self.state is State.UP:
             self._polling = True
-            self._held_tx = desired
-            self._held_rx = required
+            self._tx_before_poll = desired
+            self._rx_before_poll = required
         self._send(now)
 
     def shut(self, now: float) -> None:
         """Go to AdminDown for good, and tell the neighbor once."""
-        self._move(State.ADMIN_DOWN, Diagnostic.ADMIN_DOWN)
+        self._change_state(State.ADMIN_DOWN, Diagnostic.ADMIN_DOWN)
         self._send(now)
         self._transmit_at = self._detect_at = NO_DEADLINE
 
@@ -174,7 +174,7 @@ class Session:
             "state": self.state,
             "diagnostic": self.diagnostic,
             "remote": asdict(self.remote),
-            "poll": (self._polling, self._held_tx, self._held_rx),
+            "poll": (self._polling, self._tx_before_poll, self._rx_before_poll),
             "detect_at": self._detect_at,
         }
 
@@ -183,7 +183,7 @@ class Session:
         self.state = State(saved["state"])
         self.diagnostic = Diagnostic(saved["diagnostic"])
         self.remote = Control(**{**saved["remote"], "state": State(saved["remote"]["state"])})
-        self._polling, self._held_tx, self._held_rx = saved["poll"]
+        self._polling, self._tx_before_poll, self._rx_before_poll = saved["poll"]
         self._detect_at = saved["detect_at"]
         self._send(now)
 
@@ -201,17 +201,17 @@ class Session:
     @property
     def interval(self) -> float:
         """Return the time between our packets, before jitter (6.8.7)."""
-        return max(min(self.desired_min_tx, self._held_tx), self.remote.required_min_rx / MICROSECONDS)
+        return max(min(self.desired_min_tx, self._tx_before_poll), self.remote.required_min_rx / MICROSECONDS)
 
     @property
     def detection_time(self) -> float:
         """Return how long the neighbor may be silent (6.8.4)."""
-        required = max(self.instance.min_rx, self._held_rx)
+        required = max(self.instance.min_rx, self._rx_before_poll)
         return self.remote.multiplier * max(required, self.remote.desired_min_tx / MICROSECONDS)
 
     # Rules.
 
-    def _move(self, after: State, diagnostic: Diagnostic) -> None:
+    def _change_state(self, after: State, diagnostic: Diagnostic) -> None:
         self._transitions.append(Transition(self.state, after, diagnostic))
         self.state = after
         self.diagnostic = diagnostic
@@ -219,20 +219,20 @@ class Session:
         # The transmit interval is shorter while Up, and a Poll Sequence announces that (6.8.3).
         self._polling = after is State.UP
 
-    def _lost(self, now: float) -> None:
+    def _on_detection_timeout(self, now: float) -> None:
         """Forget the neighbor, which was silent for the detection time (6.8.4)."""
         was_waiting = self.state in (State.INIT, State.UP)
         self.remote = UNKNOWN_NEIGHBOR
         self._detect_at = NO_DEADLINE
         if was_waiting:
-            self._move(State.DOWN, Diagnostic.TIME_EXPIRED)
+            self._change_state(State.DOWN, Diagnostic.TIME_EXPIRED)
             self._send(now)
 
     def _end_poll(self) -> None:
         """End the Poll Sequence: the old intervals are not needed any more."""
         self._polling = False
-        self._held_tx = NO_DEADLINE
-        self._held_rx = 0.0
+        self._tx_before_poll = NO_DEADLINE
+        self._rx_before_poll = 0.0
 
     def _may_send(self) -> bool:
         """Return whether periodic packets are allowed (6.8.7)."""

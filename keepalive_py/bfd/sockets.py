@@ -74,8 +74,8 @@ def local_of(instance: BfdInstance) -> Local:
     return Local(family_of(instance.neighbor), instance.source, port)
 
 
-def receiver(local: Local, own: Mapping[Local, socket.socket]) -> socket.socket:
-    """Open a receiving socket. `own` are those that this process has already. Raises OSError.
+def receiver(local: Local, open_receivers: Mapping[Local, socket.socket]) -> socket.socket:
+    """Open a receiving socket. `open_receivers` are those that this process has already. Raises OSError.
 
     The socket is bound to the configured source address if there is one, so that a routing daemon can use BFD
     on other addresses.
@@ -85,8 +85,8 @@ def receiver(local: Local, own: Mapping[Local, socket.socket]) -> socket.socket:
     option only while one of them is being bound.
     """
     sock = _udp(local.family)
-    wildcard = sock if local.address is None else own.get(local.anywhere)
-    shares_port = local.address is not None or any(other.anywhere == local for other in own)
+    wildcard = sock if local.address is None else open_receivers.get(local.anywhere)
+    shares_port = local.address is not None or any(other.anywhere == local for other in open_receivers)
     try:
         if shares_port and local.address is None:
             # With SO_REUSEADDR, the bind below could succeed beside another program's wildcard socket. So

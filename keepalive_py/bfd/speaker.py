@@ -55,10 +55,10 @@ class SessionRunner:
         "_backlog_deadline",
         "_backlog_since",
         "authenticator",
+        "blames_pause_until",
         "destination",
         "discarded",
         "instance",
-        "late_until",
         "local",
         "received",
         "rejection",
@@ -85,8 +85,8 @@ class SessionRunner:
         self.timer: Any = None
         self.timer_due = NO_DEADLINE
         self.report_down_at = NO_DEADLINE
-        # If the session goes down before this time, a pause of this node is to blame; see `note_delay`.
-        self.late_until = 0.0
+        # If the session goes down before this time, a pause of this node is to blame; see `detect_pause`.
+        self.blames_pause_until = 0.0
         self.reported: Verdict | None = None
         self.sent = self.received = self.discarded = 0
 
@@ -99,7 +99,7 @@ class SessionRunner:
         return isinstance(self.reported, Passed | Failed)
 
     @property
-    def rejected_time(self) -> float:
+    def replay_rejection_time(self) -> float:
         """Return how long the neighbor may reject our authenticated packets after we have restarted.
 
         It forgets our old sequence numbers after twice the detection time that our last packet asked for (RFC
@@ -156,21 +156,22 @@ class SessionRunner:
             self._backlog_since = now
         return now - self._backlog_since < MAX_BACKLOG_TIME
 
-    def note_delay(self, now: float) -> None:
-        """Set `late_until` if this node has paused so long that the neighbor may have ended the session."""
+    def detect_pause(self, now: float) -> None:
+        """Set `blames_pause_until` if this node has paused so long that the neighbor may have ended the
+        session."""
         neighbor_waits = self.instance.multiplier * self.session.interval
         # The timer was due one interval after our last packet, so the neighbor's remaining patience is
         # `neighbor_waits` less that interval.
         if self.session.up and now - self.timer_due > max(neighbor_waits - self.session.interval, MIN_DELAY):
             # Packets that have waited in the socket restart the detection time when they are read now. So the
             # session may go down only some time later.
-            self.late_until = now + MAX_BACKLOG_TIME + 2 * self.session.detection_time
+            self.blames_pause_until = now + MAX_BACKLOG_TIME + 2 * self.session.detection_time
 
     def send(self) -> None:
         """Send the session's queued packets. Errors are ignored: to BFD they are like lost packets."""
         for packet in self.session.to_send():
             if self.socket is not None:
-                self.sent += _sent(self.socket, self.authenticator.sign(packet), self.destination)
+                self.sent += _try_send(self.socket, self.authenticator.sign(packet), self.destination)
 
     def close(self) -> None:
         if self.timer is not None:
@@ -207,7 +208,7 @@ class Speaker:
         self._receivers = Receivers(clock, self._on_datagram)
         self._by_neighbor: dict[tuple[Local, Address], SessionRunner] = {}
         self._discriminators: set[int] = set()
-        self._retry: Any = None
+        self._retry_timer: Any = None
         self._filter_timer: Any = None
 
     def attach(self, loop: Loop) -> None:
@@ -218,9 +219,9 @@ class Speaker:
     def apply(self, instances: Mapping[str, BfdInstance]) -> None:
         """Run these instances and no others. A session with the same addresses goes on, even if renamed."""
         names = {(local_of(instance), instance.neighbor): name for name, instance in instances.items()}
-        for ends in self._by_neighbor.keys() - names.keys():
-            self._remove(self._by_neighbor[ends].instance.name)
-        self.runners = {names[ends]: runner for ends, runner in self._by_neighbor.items()}
+        for endpoints in self._by_neighbor.keys() - names.keys():
+            self._remove(self._by_neighbor[endpoints].instance.name)
+        self.runners = {names[endpoints]: runner for endpoints, runner in self._by_neighbor.items()}
         for name, instance in instances.items():
             self._update_or_add(name, instance)
         self._close_unused_receivers()
@@ -286,7 +287,7 @@ class Speaker:
                 runner.socket = None
             self._remove(name)
         self._close_unused_receivers()
-        for timer in (self._retry, self._filter_timer):
+        for timer in (self._retry_timer, self._filter_timer):
             if timer is not None:
                 timer.cancel()
         self._loop = None
@@ -332,12 +333,12 @@ class Speaker:
             return
         closed = [runner for runner in self.runners.values() if runner.socket is None]
         failed = [runner for runner in closed if not self._open(self._loop, runner)]
-        if failed and self._retry is None:
-            self._retry = self._loop.call_later(OPEN_RETRY_INTERVAL, self._retry_open)
+        if failed and self._retry_timer is None:
+            self._retry_timer = self._loop.call_later(OPEN_RETRY_INTERVAL, self._retry_open)
         self._update_filters()
 
     def _retry_open(self) -> None:
-        self._retry = None
+        self._retry_timer = None
         self._open_sockets()
 
     def _open(self, loop: Loop, runner: SessionRunner) -> bool:
@@ -348,7 +349,7 @@ class Speaker:
             detail = f"BFD socket: {os.strerror(error.errno or 0)}"
             self._report_change(runner, Unknown(Reason.LOCAL_ADDRESS, detail))
             return False
-        initial_time = self._initial_intervals * runner.instance.idle_tx + runner.rejected_time
+        initial_time = self._initial_intervals * runner.instance.idle_tx + runner.replay_rejection_time
         runner.report_down_at = self._clock() + initial_time
         self._after_change(runner)
         return True
@@ -387,7 +388,7 @@ class Speaker:
         except WireError as error:
             runner.discarded += 1
             return self._count_discarded(str(error))
-        runner.note_delay(now)
+        runner.detect_pause(now)
         runner.receive(packet, now)
         return self._after_change(runner)
 
@@ -415,14 +416,14 @@ class Speaker:
         for transition in runner.session.transitions():
             if State.UP in (transition.before, transition.after):
                 is_up = transition.after is State.UP
-                if not is_up and self._clock() < runner.late_until:
-                    self._await_return(runner)
+                if not is_up and self._clock() < runner.blames_pause_until:
+                    self._restart_grace_period(runner)
                 else:
                     self._report_change(runner, bfd_verdict(is_up, _reason(transition.diagnostic)))
                 self._schedule_filters()
         self._set_timer(runner)
 
-    def _await_return(self, runner: SessionRunner) -> None:
+    def _restart_grace_period(self, runner: SessionRunner) -> None:
         """Treat a session as new, without reporting it down, because a pause of this node has ended it.
 
         Otherwise a healthy server would leave its pool until the session is up again. This does not prevent
@@ -430,7 +431,7 @@ class Speaker:
         the same time that a new session gets to come up.
         """
         runner.reported = None
-        initial_time = self._initial_intervals * runner.instance.idle_tx + runner.rejected_time
+        initial_time = self._initial_intervals * runner.instance.idle_tx + runner.replay_rejection_time
         runner.report_down_at = self._clock() + initial_time
 
     def _set_timer(self, runner: SessionRunner) -> None:
@@ -449,7 +450,7 @@ class Speaker:
 
     def _on_timer(self, runner: SessionRunner) -> None:
         now = self._clock()
-        runner.note_delay(now)
+        runner.detect_pause(now)
         runner.timer = None
         runner.timer_due = NO_DEADLINE
         runner.session.wake(now, has_backlog=runner.has_backlog(self._receivers, now))
@@ -468,7 +469,7 @@ def _reason(diagnostic: Diagnostic) -> str:
     return "" if diagnostic is Diagnostic.NONE else diagnostic.text
 
 
-def _sent(sock: socket.socket, packet: bytes, target: tuple[str, int]) -> int:
+def _try_send(sock: socket.socket, packet: bytes, target: tuple[str, int]) -> int:
     """Send a packet, and return how many were sent."""
     try:
         sock.sendto(packet, target)

@@ -317,7 +317,7 @@ def test_two_sessions_stay_up_through_a_change_of_intervals() -> None:
     assert all(end.up for end in wire.ends)
 
 
-# Laws.
+# Property tests.
 
 
 @given(st.integers(0, 2**32), st.floats(0.0, 0.3), st.floats(0.0001, 0.004))
