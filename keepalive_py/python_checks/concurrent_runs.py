@@ -35,8 +35,13 @@ TOLERATED_PART: Final = 0.1
 MIN_LOST_PART: Final = 0.25
 MIN_BLOCKED: Final = 0.1
 THREAD_TIME: Final = 0.005  # s of processor time that an ordinary run takes in a thread
-CERTAIN: Final = (Reason.REFUSED, Reason.UNREACHABLE)  # failures that a delay in the worker cannot cause
-HELD_UP: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check")
+CERTAIN_FAILURES: Final = (
+    Reason.REFUSED,
+    Reason.UNREACHABLE,
+)  # failures that a delay in the worker cannot cause
+DELAYED_BY_WORKER: Final = Unknown(
+    Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check"
+)
 BLOCKS: Final = "blocks the event loop"
 
 
@@ -61,8 +66,8 @@ class ConcurrentRuns:
         self._functions = functions
         self._send = send
         self._tasks: set[asyncio.Task[None]] = set()
-        self._runs = 0
-        self._blocked = self._excess = self._blocked_at = 0.0
+        self._finished_runs = 0
+        self._blocked_seconds = self._blocking_bucket = self._blocked_at = 0.0
         self._first_kilobytes = _peak_kilobytes()
         self._max_descriptors = min(MAX_DESCRIPTORS, resource.getrlimit(resource.RLIMIT_NOFILE)[0] * 3 // 4)
         if any(map(is_async, functions.values())):
@@ -86,20 +91,28 @@ class ConcurrentRuns:
         running = Running(request.run)
         before = self._read_totals()
         verdict = await perform(self._functions[request.run.function], running)
-        self._runs += 1
+        self._finished_runs += 1
         self.check_resources()
-        if isinstance(verdict, Failed) and verdict.reason not in CERTAIN:
+        if isinstance(verdict, Failed) and verdict.reason not in CERTAIN_FAILURES:
             growth = Totals(*(now - then for now, then in zip(self._read_totals(), before, strict=True)))
-            verdict = self._confirm(verdict, running, growth)
+            verdict = self._discount_own_delay(verdict, running, growth)
         self._send(["verdict", request.number, encode_verdict(verdict)])
 
     def _read_totals(self) -> Totals:
         stalled = self._loop.clock.stalled()
         thread_time = time.process_time() - time.thread_time()
-        return Totals(time.monotonic(), stalled, self._blocked, thread_time, self._runs, len(sys.modules))
+        return Totals(
+            time.monotonic(),
+            stalled,
+            self._blocked_seconds,
+            thread_time,
+            self._finished_runs,
+            len(sys.modules),
+        )
 
-    def _confirm(self, failure: Failed, running: Running, growth: Totals) -> Verdict:
-        """Return the failure if the run had a fair chance, and HELD_UP if the worker has delayed it.
+    def _discount_own_delay(self, failure: Failed, running: Running, growth: Totals) -> Verdict:
+        """Return the failure if the run had a fair chance, and DELAYED_BY_WORKER if the worker has delayed
+        it.
 
         `growth` is the change of the worker's counters during the run. The run was delayed in these cases:
 
@@ -117,18 +130,21 @@ class ConcurrentRuns:
                 self._send(["stalled", "keeps a processor busy in threads"])
         elif growth.stalled - running.blocked < max(limit, MIN_STALL):
             return failure
-        return HELD_UP
+        return DELAYED_BY_WORKER
 
     def _on_blocked(self, seconds: float) -> None:
         """Account for a callback that has blocked the loop, and tell the daemon if that happens too much.
 
-        `_excess` is a leaky bucket: blocked time fills it, and it drains at TOLERATED_PART of real time.
+        `_blocking_bucket` is a leaky bucket: blocked time fills it, and it drains at TOLERATED_PART of real
+        time.
         """
         now = time.monotonic()
-        self._excess = max(0.0, self._excess - TOLERATED_PART * (now - self._blocked_at)) + seconds
-        self._blocked = self._blocked + seconds
+        self._blocking_bucket = (
+            max(0.0, self._blocking_bucket - TOLERATED_PART * (now - self._blocked_at)) + seconds
+        )
+        self._blocked_seconds = self._blocked_seconds + seconds
         self._blocked_at = now
-        if self._excess > MAX_BLOCKED:
+        if self._blocking_bucket > MAX_BLOCKED:
             self._send(["stalled", BLOCKS])
 
     def check_resources(self) -> None:

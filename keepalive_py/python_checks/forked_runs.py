@@ -95,12 +95,14 @@ class ForkedRuns:
         self._poll = None
         processes = Counter(child.run.function.name for child in self._children)
         for name, requests in self._waiting.items():
-            room = min(len(requests), MAX_PROCESSES - processes[name])
-            if room:
+            free_slots = min(len(requests), MAX_PROCESSES - processes[name])
+            if free_slots:
                 computing = sum(
-                    child.compete() for child in self._children if child.run.function.name == name
+                    child.is_computing_or_renice()
+                    for child in self._children
+                    if child.run.function.name == name
                 )
-                for _ in range(min(room, MAX_COMPUTING - computing)):
+                for _ in range(min(free_slots, MAX_COMPUTING - computing)):
                     self._start(requests.popleft())
         self._start_in(POLL_INTERVAL)
 
@@ -139,13 +141,13 @@ class Child:
             if not self._pid:
                 _run_child(run, load, writer)
             undo.callback(self._reap)
-            self._end = open_end(self._pid)  # a descriptor that becomes readable when the child ends
+            self._exit_fd = open_end(self._pid)  # a descriptor that becomes readable when the child ends
             undo.pop_all()
         self._loop.add_reader(self._reader, self._read)
-        self._loop.add_reader(self._end, self._on_exit)
+        self._loop.add_reader(self._exit_fd, self._on_exit)
         self._timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_timeout)
 
-    def compete(self) -> bool:
+    def is_computing_or_renice(self) -> bool:
         """Return whether the child counts towards MAX_COMPUTING, because one of its threads is runnable.
 
         A child that has computed for too long does not count, and this call lowers its priority.
@@ -203,7 +205,7 @@ class Child:
     def _on_exit(self) -> None:
         self._read()
         self._timer.cancel()
-        for descriptor in (self._reader, self._end):
+        for descriptor in (self._reader, self._exit_fd):
             self._loop.remove_reader(descriptor)
             os.close(descriptor)
         self._on_end(self)

@@ -21,7 +21,7 @@ from keepalive_py.python_checks.libraries import find_module, named_directories,
 
 __all__ = ["find_groups", "group_names", "names_in"]
 
-OWN_MODULES: Final = "<modules>"  # stands for the state in the user's other modules
+USER_MODULES: Final = "<modules>"  # stands for the state in the user's other modules
 # With any of these names, code can reach globals that it does not name, so all functions stay together.
 INDIRECT_ACCESS: Final = frozenset(
     {"*", "globals", "vars", "eval", "exec", "setattr", "__import__", "importlib"}
@@ -40,13 +40,13 @@ def find_groups(origin: str, names: set[str]) -> list[set[str]]:
         return [names]
     directories = [os.path.dirname(file), *named_directories()]
 
-    def is_own(package: str) -> bool:
+    def is_user_package(package: str) -> bool:
         is_beside = package != "keepalive_py" and find_module(package, directories) is not None
         return is_beside or package == origin.partition(".")[0]
 
     try:
         with open(file, "rb") as stream:
-            return group_names(ast.parse(stream.read()), names, is_own)
+            return group_names(ast.parse(stream.read()), names, is_user_package)
     except (OSError, SyntaxError, ValueError, RecursionError):
         return [names]
 
@@ -58,44 +58,44 @@ def names_in(file: str) -> set[str] | None:
             tree = ast.parse(stream.read())
     except (OSError, SyntaxError, ValueError, RecursionError):
         return None
-    names = {*_bound(tree), *_assigned_later(tree)}
-    is_open = "__getattr__" in names or INDIRECT_ACCESS & _used(tree, lambda package: False)
-    return None if is_open else names
+    names = {*_bound_names(tree), *_mutated_globals(tree)}
+    may_create_names = "__getattr__" in names or INDIRECT_ACCESS & _used_names(tree, lambda package: False)
+    return None if may_create_names else names
 
 
-def group_names(tree: ast.Module, names: set[str], is_own: Callable[[str], bool]) -> list[set[str]]:
+def group_names(tree: ast.Module, names: set[str], is_user_package: Callable[[str], bool]) -> list[set[str]]:
     """Partition the functions `names` into groups that share no state.
 
-    `is_own` tells whether a package is the user's own, and not a library.
+    `is_user_package` tells whether a package is the user's own, and not a library.
     """
-    if INDIRECT_ACCESS & _used(tree, is_own):
+    if INDIRECT_ACCESS & _used_names(tree, is_user_package):
         return [names]
-    state = {OWN_MODULES, *_assigned_later(tree)}
+    state = {USER_MODULES, *_mutated_globals(tree)}
     uses: defaultdict[str, set[str]] = defaultdict(set)  # the names that each global name refers to
     for statement in tree.body:
-        bound = set(_bound(statement))
-        used = _used(statement, is_own)
+        bound = set(_bound_names(statement))
+        used = _used_names(statement, is_user_package)
         if isinstance(statement, ast.Import | ast.ImportFrom):
             # An import is state only if it is of the user's own modules, or supplies a check function.
-            used = {OWN_MODULES} if bound & names else used & {OWN_MODULES}
+            used = {USER_MODULES} if bound & names else used & {USER_MODULES}
         elif not _is_stateless(statement):
             state |= bound
             # The statement may store one piece of state in another, as a call or a decorator can. So all
             # state that it reaches is treated as if the statement had bound it too.
-            bound |= _reach(used, uses) & state
+            bound |= _reachable_names(used, uses) & state
         for name in bound:
             uses[name] |= used
     groups: list[set[str]] = []
     for name in sorted(names):
         # The function and the state that it can reach are merged with every group that overlaps them.
-        reached = {name} | (_reach([name], uses) & state)
+        reached = {name} | (_reachable_names([name], uses) & state)
         overlapping = [group for group in groups if group & reached]
         groups = [group for group in groups if not group & reached]
         groups.append(reached.union(*overlapping))
     return [group & names for group in groups]
 
 
-def _reach(names: Iterable[str], uses: defaultdict[str, set[str]]) -> set[str]:
+def _reachable_names(names: Iterable[str], uses: defaultdict[str, set[str]]) -> set[str]:
     """Return the names, and all that they refer to directly or indirectly."""
     reached = set(names)
     pending = list(reached)
@@ -106,8 +106,8 @@ def _reach(names: Iterable[str], uses: defaultdict[str, set[str]]) -> set[str]:
     return reached
 
 
-def _used(tree: ast.AST, is_own: Callable[[str], bool]) -> set[str]:
-    """Return the names that the code uses. An import of the user's own modules counts as OWN_MODULES."""
+def _used_names(tree: ast.AST, is_user_package: Callable[[str], bool]) -> set[str]:
+    """Return the names that the code uses. An import of the user's own modules counts as USER_MODULES."""
     names = set()
     for node in ast.walk(tree):
         match node:
@@ -115,14 +115,14 @@ def _used(tree: ast.AST, is_own: Callable[[str], bool]) -> set[str]:
                 names.add(name)
             case ast.Attribute(attr="modules" | "__globals__" | "__dict__"):
                 names.add("globals")  # these attributes give indirect access, like `globals()`
-            case ast.Import() if any(is_own(alias.name.partition(".")[0]) for alias in node.names):
-                names.add(OWN_MODULES)
-            case ast.ImportFrom() if node.level or is_own((node.module or "").partition(".")[0]):
-                names.add(OWN_MODULES)
+            case ast.Import() if any(is_user_package(alias.name.partition(".")[0]) for alias in node.names):
+                names.add(USER_MODULES)
+            case ast.ImportFrom() if node.level or is_user_package((node.module or "").partition(".")[0]):
+                names.add(USER_MODULES)
     return names
 
 
-def _bound(node: ast.AST) -> Iterator[str]:
+def _bound_names(node: ast.AST) -> Iterator[str]:
     """Yield the global names that a statement of the module binds."""
     if isinstance(node, (*DEFINITIONS, ast.ClassDef)):
         yield node.name
@@ -132,12 +132,12 @@ def _bound(node: ast.AST) -> Iterator[str]:
         yield node.id
     else:
         for child in ast.iter_child_nodes(node):
-            yield from _bound(child)
+            yield from _bound_names(child)
 
 
-def _assigned_later(tree: ast.Module) -> Iterator[str]:
+def _mutated_globals(tree: ast.Module) -> Iterator[str]:
     """Yield the global names in `global NAME`, `NAME.attribute = ...` and `NAME[key] = ...`."""
-    known = set(_bound(tree))
+    known = set(_bound_names(tree))
     for node in ast.walk(tree):
         if isinstance(node, ast.Global):
             yield from node.names

@@ -117,10 +117,10 @@ class Supervisor(WorkerProcess):
         self._import_timer: asyncio.TimerHandle | None = None
         # The watchdog, and the seconds that it has counted since the worker's last message.
         self._watchdog: asyncio.TimerHandle | None = None
-        self._silence = 0.0
+        self._silent_seconds = 0.0
         self._started_at = 0  # ns of Unix time, to compare with the ctime of files
         self._files: set[str] = set()  # the paths on which its imports depend
-        self._lost_at: float | None = None  # when the worker was last replaced
+        self._replaced_at: float | None = None  # when the worker was last replaced
         self._starting = start_task(self.start(), self.title)
 
     async def start(self) -> None:
@@ -134,9 +134,9 @@ class Supervisor(WorkerProcess):
         self.waiting[ticket] = None
         self._send_waiting()
         if ticket in self.waiting:
-            ticket.set_timer(self._loop.call_later(MAX_WAIT, self._on_waited, ticket))
+            ticket.set_timer(self._loop.call_later(MAX_WAIT, self._on_queue_timeout, ticket))
 
-    def _on_waited(self, ticket: Ticket) -> None:
+    def _on_queue_timeout(self, ticket: Ticket) -> None:
         del self.waiting[ticket]
         ticket.finish(Unknown(Reason.LOCAL_ERROR, f"{self.title} was not free for {MAX_WAIT:g} s"))
 
@@ -153,7 +153,7 @@ class Supervisor(WorkerProcess):
             ticket.set_timer(None)
             self.send(Request(number, ticket.run))
             if self._watchdog is None:
-                self._watchdog = self._loop.call_later(HEARTBEAT, self._watch)
+                self._watchdog = self._loop.call_later(HEARTBEAT, self._on_watchdog)
 
     def _finish(self, number: int, verdict: Verdict) -> None:
         self._running.pop(number).finish(verdict)
@@ -163,16 +163,16 @@ class Supervisor(WorkerProcess):
 
     # Failures of the worker.
 
-    def _watch(self) -> None:
+    def _on_watchdog(self) -> None:
         """Replace a worker that is silent although it has runs.
 
         The silence is counted in calls instead of by the clock, so that a pause of the daemon does not count.
         """
-        self._silence += HEARTBEAT
+        self._silent_seconds += HEARTBEAT
         max_silence = IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE
-        if self._running and self._silence > max_silence:
+        if self._running and self._silent_seconds > max_silence:
             self._replace("blocks the event loop", is_stall=True)
-        self._watchdog = self._loop.call_later(HEARTBEAT, self._watch) if self._running else None
+        self._watchdog = self._loop.call_later(HEARTBEAT, self._on_watchdog) if self._running else None
 
     def _replace(self, cause: str, *, is_stall: bool) -> None:
         """Kill the worker, decide whether the next one forks, and queue the interrupted runs for it."""
@@ -183,14 +183,16 @@ class Supervisor(WorkerProcess):
         if self.setup.forks or self.is_stopping:
             self._interrupt()
             return
-        if is_stall or (self._lost_at is not None and self._loop.time() - self._lost_at < RELAPSE_TIME):
+        if is_stall or (
+            self._replaced_at is not None and self._loop.time() - self._replaced_at < RELAPSE_TIME
+        ):
             self.setup = replace(self.setup, forks=True)
             what = f"the function {cause}, so each run gets a process and new globals"
             remedy = STALL_REMEDY if is_stall else END_REMEDY
             self._isolation.report(Problem("check_isolated", what, self.name, remedy=remedy))
         elif cause != CRASHES:
             log.event(f"{self.title} {cause}: replacing it", kind="worker")
-        self._lost_at = self._loop.time()
+        self._replaced_at = self._loop.time()
         # Restart at once, without the back-off of `WorkerProcess`.
         self._delay = 0.0
         interrupted = self._running
@@ -209,28 +211,28 @@ class Supervisor(WorkerProcess):
         functions = tuple(None if function in self.errors else function for function in self.setup.functions)
         runs_as = self.setup.runs_as
         # No operator has asked for a restart or a retry, so a user's code then gets strict script security.
-        is_again = self._started_at or self.setup.accepted is not None
-        if is_again and not all(function is None or function.is_ours for function in functions):
+        is_unattended = self._started_at or self.setup.accepted is not None
+        if is_unattended and not all(function is None or function.is_ours for function in functions):
             runs_as = unattended(runs_as)
         self._started_at = time.time_ns()
         self.send(replace(self.setup, functions=functions, runs_as=runs_as))
-        self._limit_import(None)
+        self._start_import_timer(None)
 
     def _on_message(self, message: object) -> None:
-        self._silence = 0.0
+        self._silent_seconds = 0.0
         match message:
             case ["verdict", int(number), fields]:
                 if number in self._running:
                     self._finish(number, decode_verdict(fields))
             case ["importing", int(index)]:
-                self._limit_import(self.setup.functions[index])
+                self._start_import_timer(self.setup.functions[index])
             case ["unusable", int(index), str(text)]:
                 self._set_unusable(self.setup.functions[index], text)
             case ["ready", dict(sources), dict(files)]:
                 self._files.update(files)
                 if self.setup.accepted is None:
                     self.setup = replace(self.setup, accepted=files)
-                self._end_imports()
+                self._stop_import_timer()
                 self.setup = replace(self.setup, sources=sources)
                 self.is_ready = True
                 self.imported.set()
@@ -264,13 +266,13 @@ class Supervisor(WorkerProcess):
         self._files |= other._files
         self._started_at = other._started_at if other.is_ready else self._started_at
 
-    def _limit_import(self, function: Function | None) -> None:
+    def _start_import_timer(self, function: Function | None) -> None:
         """Start the timeout for the import of a function, or (None) for the start of the worker."""
-        self._end_imports()
+        self._stop_import_timer()
         self._importing = function
         self._import_timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_import_timeout)
 
-    def _end_imports(self) -> None:
+    def _stop_import_timer(self) -> None:
         self._importing = None
         if self._import_timer is not None:
             self._import_timer.cancel()
@@ -303,7 +305,7 @@ class Supervisor(WorkerProcess):
         self._kill_group(self.pid)
         self._replace(CRASHES, is_stall=False)
         self._set_unusable(self._importing, "the import crashed the worker")
-        self._end_imports()
+        self._stop_import_timer()
         self.imported.set()
         super()._on_close()
 
@@ -323,9 +325,9 @@ class Supervisor(WorkerProcess):
             was_ready = self.is_ready
             self._interrupt()
             self.send(None)
-            last_resort = self._loop.call_later(CLEAN_UP_TIME if was_ready else 0.0, self.kill)
+            kill_timer = self._loop.call_later(CLEAN_UP_TIME if was_ready else 0.0, self.kill)
             try:
                 await self.stop()
             finally:
-                last_resort.cancel()
+                kill_timer.cancel()
                 self.kill()

@@ -105,7 +105,7 @@ class _Vetting:
         self.files: set[str] = set()
         self._policy = ScriptPolicy.of(config.global_defs)
         self._find_missing = cache(find_missing)
-        self._find_mistake = cache(_find_mistake)
+        self._find_source_error = cache(_find_source_error)
         self._is_safe = cache(is_safe)
         self._read_file = cache(_read_file)
         self._find_account = cache(self._look_up_account)
@@ -145,13 +145,13 @@ class _Vetting:
             self.diagnostics.setdefault(warning.summary, warning)
         return Option(option.name, file.secret)
 
-    def _look_up_account(self, written: tuple[str, str | None] | None, is_ours: bool) -> RunsAs:
+    def _look_up_account(self, user_and_group: tuple[str, str | None] | None, is_ours: bool) -> RunsAs:
         """Return the account of a check. Raises CannotRun.
 
         Our own clients parse what servers send, so they run as root only if the check explicitly says so.
         Where the default account would be root, they run as UNPRIVILEGED_USER.
         """
-        user, group = written or (None, None)
+        user, group = user_and_group or (None, None)
         try:
             runs_as = self._policy.account_of(Script((), "", user, group))
             if is_ours and user is None and (runs_as is None or runs_as.is_root):
@@ -171,9 +171,9 @@ class _Vetting:
             self._report(check, Severity.WARNING, "python-security", summary)
         if file is None:
             return
-        if mistake := self._find_mistake(file):
+        if source_error := self._find_source_error(file):
             # A readable file with an error is broken on every host; an unreadable one only on this host.
-            raise CannotRunAnywhere(mistake) if os.access(file, os.R_OK) else CannotRun(mistake)
+            raise CannotRunAnywhere(source_error) if os.access(file, os.R_OK) else CannotRun(source_error)
         if 0 in (runs_as.uid, runs_as.gid) and not self._is_safe(file):
             summary = f"{file} would run as root, and another user can change it"
             if runs_as.is_strict:
@@ -195,7 +195,7 @@ class _Vetting:
         self.diagnostics.setdefault(summary, diagnostic)
 
 
-def _find_mistake(file: str) -> str:
+def _find_source_error(file: str) -> str:
     """Return why a file is no Python program, or ""."""
     disk.touch(file)
     try:

@@ -55,7 +55,7 @@ class Worker:
         self._functions: dict[Function, CheckFunction] = {}
         self._secrets: set[str] = set()
         self._heartbeat: asyncio.TimerHandle | None = None
-        self._gate = SafeFilesOnly(setup.accepted or {}, is_strict=setup.runs_as.is_strict)
+        self._import_guard = SafeFilesOnly(setup.accepted or {}, is_strict=setup.runs_as.is_strict)
         self.runs: ConcurrentRuns | ForkedRuns
 
     def start(self) -> None:
@@ -65,7 +65,7 @@ class Worker:
         _prepare_process(setup)
         self._import(is_ours=True)
         try:
-            _become(setup.runs_as)
+            _switch_user(setup.runs_as)
         except OSError as error:
             needs = "; the daemon needs CAP_SETUID and CAP_SETGID"
             for index in range(len(setup.functions)):
@@ -73,9 +73,9 @@ class Worker:
                     ["unusable", index, f"cannot become user {setup.runs_as}: {error.strerror}{needs}"]
                 )
         else:
-            sys.meta_path.insert(0, self._gate)
+            sys.meta_path.insert(0, self._import_guard)
             self._import(is_ours=False)
-        # Without this, a blocked worker would outlive a killed daemon. It has to come after `_become`,
+        # Without this, a blocked worker would outlive a killed daemon. It has to come after `_switch_user`,
         # because a change of the user clears the setting.
         end_with_parent()
         if setup.forks:
@@ -88,7 +88,7 @@ class Worker:
         else:
             self.runs = ConcurrentRuns(self._loop, self._functions, self._channel.send)
         self._loop.on_progress = self._on_progress
-        files = {path: changed_at(path) for path in self._gate.seen.copy()}
+        files = {path: changed_at(path) for path in self._import_guard.seen.copy()}
         self._channel.send(["ready", self._importer.sources, files])
 
     def _import(self, *, is_ours: bool) -> None:
@@ -102,7 +102,7 @@ class Worker:
 
     def _load(self, function: Function) -> CheckFunction:
         if function.file and function.file not in self._setup.sources:
-            self._gate.require_safe(function.file)
+            self._import_guard.require_safe(function.file)
         loaded = self._importer.load(function)
         tls = function.tls
         if tls is None:
@@ -169,7 +169,7 @@ def _prepare_process(setup: Setup) -> None:
         resource.setrlimit(resource.RLIMIT_DATA, (MAX_DATA_BYTES, MAX_DATA_BYTES))
 
 
-def _become(user: RunsAs) -> None:
+def _switch_user(user: RunsAs) -> None:
     """Raises OSError."""
     if (user.uid, user.gid) != (os.geteuid(), os.getegid()):
         os.setgroups(user.groups)

@@ -85,7 +85,8 @@ class Workers:
         self._engine = engine
         self._shows_output = shows_output
         self._workers: Assignment = {}
-        self._former: list[Assignment] = []  # until `configure` they serve the checks that a reload removes
+        # Until `configure` they serve the checks that a reload removes.
+        self._previous_assignments: list[Assignment] = []
         self._imports = Condition()
         self._trial: Trial | None = None
         self._trial_timer: asyncio.TimerHandle | None = None
@@ -107,8 +108,8 @@ class Workers:
             await worker.imported.wait()
             _, function = key
             error = worker.errors.get(function)
-            known = self._workers[key].errors.get(function) if key in self._workers else None
-            if error not in (None, known) or not (worker.is_ready or worker.errors):
+            previous_error = self._workers[key].errors.get(function) if key in self._workers else None
+            if error not in (None, previous_error) or not (worker.is_ready or worker.errors):
                 failures.append(_describe(needs[key], error or "no worker starts"))
         if failures:
             self._end_trial()
@@ -122,13 +123,13 @@ class Workers:
         Without a trial, as after a change of a pool, the present workers stay, and missing ones are started.
         """
         await self._imports.pause()
-        kept = self._workers
+        reusable = self._workers
         # The trial has seen the configuration before its pools were filled with servers.
         if self._trial is not None and self._trial.config is (config.filled_from or config):
-            kept = self._trial.workers
+            reusable = self._trial.workers
             self._trial = None
-        self._former.append(self._workers)
-        self._workers = self._assign(needs_of(config), config, kept)
+        self._previous_assignments.append(self._workers)
+        self._workers = self._assign(needs_of(config), config, reusable)
 
     async def wait_imported(self) -> None:
         for worker in self._workers.values():
@@ -136,14 +137,14 @@ class Workers:
 
     async def configure(self) -> None:
         """End the workers of former configurations, and keep trying the imports that fail."""
-        self._retire_former()
-        await self._imports.keep(self._import_again, CANNOT_LOAD, waits=False)
+        self._retire_previous()
+        await self._imports.keep(self._retry_imports, CANNOT_LOAD, waits=False)
 
-    def _retire_former(self) -> None:
-        former = self._former
-        self._former = []
+    def _retire_previous(self) -> None:
+        previous = self._previous_assignments
+        self._previous_assignments = []
         unused: set[Supervisor] = set()
-        for workers in former:
+        for workers in previous:
             unused.update(workers.values())
         for worker in unused - set(self._workers.values()):
             self._retire(worker)
@@ -151,27 +152,27 @@ class Workers:
     async def close(self) -> None:
         await self._imports.end()
         self._end_trial()
-        self._former.append(self._workers)
+        self._previous_assignments.append(self._workers)
         self._workers = {}
-        self._retire_former()
+        self._retire_previous()
         if self._retiring:
             _, late = await asyncio.wait(self._retiring, timeout=CLOSE_TIMEOUT)
             for task in late:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
 
-    def _assign(self, needs: Needs, config: Config, kept: Assignment) -> Assignment:
+    def _assign(self, needs: Needs, config: Config, reusable: Assignment) -> Assignment:
         """Return the worker of each function.
 
-        The workers in `kept` are reused for a file if they cover all its functions. Otherwise all functions
-        of that file get new workers.
+        The workers in `reusable` are reused for a file if they cover all its functions. Otherwise all
+        functions of that file get new workers.
         """
         workers: Assignment = {}
         path = tuple(search_path())
         environment = script_environment()
         for (user, origin), functions in _by_origin(needs).items():
-            if all((user, function) in kept for function in functions):
-                workers.update({(user, function): kept[user, function] for function in functions})
+            if all((user, function) in reusable for function in functions):
+                workers.update({(user, function): reusable[user, function] for function in functions})
                 continue
             names = {function: function.name.rpartition(":")[2] for function in functions}
             for group in find_groups(origin, set(names.values())):
@@ -185,7 +186,7 @@ class Workers:
                 workers.update(dict.fromkeys(((user, function) for function in members), worker))
         return workers
 
-    async def _import_again(self) -> list[Problem]:
+    async def _retry_imports(self) -> list[Problem]:
         """Replace each worker with import errors if a new one has fewer. Return the errors that remain."""
         await self.wait_imported()
         if self._imports.problems:  # the first call only reports errors; later calls retry
@@ -243,7 +244,7 @@ class Workers:
         return ticket
 
     def _submit(self, user: RunsAs, ticket: Ticket) -> None:
-        for workers in (self._workers, *self._former):
+        for workers in (self._workers, *self._previous_assignments):
             worker = workers.get((user, ticket.run.function))
             if worker is not None:
                 return worker.submit(ticket)
