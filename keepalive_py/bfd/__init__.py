@@ -4,6 +4,7 @@
 - `authentication`: passwords and sequence numbers of one session.
 - `sockets`, `receivers`: the sockets that RFC 5881 requires.
 - `filters`: the socket filter, which drops packets of other hosts in the kernel.
+- `runner`: one session with its socket and timer.
 - `speaker`: all sessions of a configuration on an asyncio loop.
 - `thread`: a speaker in a thread of its own, because neighbors end a session after 50 ms without packets.
 - `component`: the checks that depend on sessions.

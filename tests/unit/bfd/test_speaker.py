@@ -13,7 +13,7 @@ import pytest
 
 from keepalive_py.bfd import Speaker, SpeakerThread, filters
 from keepalive_py.bfd.receivers import BATCH
-from keepalive_py.bfd.speaker import MAX_BACKLOG_TIME
+from keepalive_py.bfd.runner import MAX_BACKLOG_TIME
 from keepalive_py.config.blocks.bfd_instance import Authentication, BfdInstance, BfdKey
 from keepalive_py.config.secret import Secret
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
