@@ -8,7 +8,7 @@ Passed, Failed, or Unknown if an error of this host has prevented the test.
 |---|---|
 | `subscriptions` | connects the engine with the configuration |
 | `engine`, `jobs` | decide when a probe runs and who gets its verdict |
-| `probe` | performs the operations of one probe |
+| `probe`, `handlers` | perform the operations of one probe |
 | `connect_run`, `exchange_run` | faster variants of `probe` for the most common checks |
 | `reactor`, `ring` | epoll and deadlines; io_uring, which opens connections |
 | `connection`, `tls`, `packets`, `children`, `calculator` | one kind of operation each |

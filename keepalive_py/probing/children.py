@@ -245,13 +245,7 @@ class Launcher:
             # A file without a `#!` line is run by the shell, as by execvp(3) and keepalived.
             return self._spawn((SHELL, *script.argv), environment, credentials)
         except OSError as error:
-            number = error.errno or 0
-            if number in EXEC_ERRORS:
-                raise cannot_execute(script.argv[0], number) from None
-            if number == errno.EPERM and credentials is not None:
-                user = f"{credentials.uid}:{credentials.gid}"
-                raise local_error(number, f"starting {script.argv[0]} as user {user}, {USER_NEEDS}") from None
-            raise local_error(number, f"starting {script.argv[0]}") from None
+            raise _start_error(script.argv[0], error.errno or 0, credentials) from None
 
     def _spawn(
         self, argv: tuple[str, ...], environment: dict[str, str], credentials: Credentials | None
@@ -261,6 +255,16 @@ class Launcher:
         return start(
             argv, environment, user=credentials.uid, group=credentials.gid, extra_groups=credentials.groups
         )
+
+
+def _start_error(program: str, error_number: int, credentials: Credentials | None) -> Exception:
+    """Blame a failed start on the script or on this host."""
+    if error_number in EXEC_ERRORS:
+        return cannot_execute(program, error_number)
+    if error_number == errno.EPERM and credentials is not None:
+        user = f"{credentials.uid}:{credentials.gid}"
+        return local_error(error_number, f"starting {program} as user {user}, {USER_NEEDS}")
+    return local_error(error_number, f"starting {program}")
 
 
 @cache
@@ -357,8 +361,11 @@ class Child:
     def expire(self, now: float) -> None:
         """Send the next signal of the kill sequence: first SIGTERM, then SIGKILL until the child ends.
 
-        A child that has survived the first SIGKILL counts as stuck. Its outcome is reported without waiting
-        for its end, which may never come.
+        | call | signal | effect |
+        |---|---|---|
+        | 1 | SIGTERM | |
+        | 2 | SIGKILL | |
+        | 3 | SIGKILL | the child counts as stuck; its outcome is reported, since its end may never come |
         """
         self._is_timed_out = True
         self.kill(signal.SIGTERM if self._signals_sent == 0 else signal.SIGKILL)

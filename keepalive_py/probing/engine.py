@@ -3,6 +3,13 @@
 A *probe* is one run of a health check; `jobs` explains *job* and *subscription*. A *cycle* starts some due
 jobs and handles all pending events. A *round* is one call from the event loop. It works on a cycle for at
 most ROUND_TIME, and the next round continues an unfinished cycle.
+
+The life of a job:
+
+    timer wheel -> on_due -> _start -> the probe runs -> on_finished -> timer wheel
+                     |         ^                              |
+                     v         |                              v
+                     StartQueue, while at a limit        each due subscription's `report`
 """
 
 from __future__ import annotations
@@ -48,7 +55,9 @@ CHILD_COST: Final = 64  # a child process counts as this many starts, because st
 # second or more, and to 100 ms from two seconds on. With 1,000 checks a second, a wake-up then serves 100
 # checks instead of 10, which saves a third of the CPU time.
 SHORT_STEP: Final = 0.050
+SHORT_STEP_FROM: Final = 1.0
 LONG_STEP: Final = 0.100
+LONG_STEP_FROM: Final = 2.0
 ERROR_LOG_INTERVAL: Final = 60.0  # seconds
 
 OnError = Callable[[Reason, str], None]
@@ -361,6 +370,7 @@ class Engine:
         statistics = self.statistics
         started = job.started
         ended = self.clock()
+        # The detail of a failure can quote the reply, in which the server may have echoed a password.
         if not isinstance(verdict, Passed) and verdict.reason not in WITHOUT_REPLY and job.secrets():
             verdict = replace(verdict, detail=hide_in_reply(verdict.detail, job.secrets()))
         if job.path is not None:
@@ -400,8 +410,8 @@ class Engine:
                 self.report_bug(error)
                 delay = subscription.check.delay_loop
             due = (started if is_child else ended) + delay
-            if delay >= 1.0:
-                step = LONG_STEP if delay >= 2.0 else SHORT_STEP
+            if delay >= SHORT_STEP_FROM:
+                step = LONG_STEP if delay >= LONG_STEP_FROM else SHORT_STEP
                 due = round(due / step) * step
             if type(verdict) is Failed:
                 subscription.failures += 1

@@ -270,11 +270,11 @@ class StartQueue:
     whose scripts hang must leave room for the others, so there are two limits on all children together:
 
     - The soft limit, twice `Limits.children`, applies to a service that has a child already. The service may
-      start another only while it has fewer children than there are free places below this limit.
+      start another only while it has fewer children than there are free slots below this limit.
     - The hard limit, four times `Limits.children`, applies to the first child of a service. So a service can
       still run one script at a time when the others have used up the soft limit.
 
-    For example, with `Limits.children` of 64 the soft limit is 128. One service can take 64 places. While it
+    For example, with `Limits.children` of 64 the soft limit is 128. One service can take 64 slots. While it
     keeps them, a second service can take 32, and a third 16. No child starts while 256 are running.
     """
 

@@ -1,35 +1,29 @@
-"""Executes one run of a health check (a *probe*): performs the operations that the checker's generator
-yields.
+"""Execute one run of a health check (a *probe*) by driving the checker's generator.
 
-`ProbeRun` drives the generator. The functions at the end of the file start one kind of operation each;
-`HANDLERS` lists them. `checkers.operations` describes the operations.
+The generator yields operations such as Connect or Receive, which `handlers` starts:
+
+    start -> _resume_generator -> handler -> a result: the generator goes on at once
+                                          -> PENDING: the run waits for one of these events
+
+    the socket is ready    on_progress -> _repeat_operation -> _resume_generator
+    a task has ended       on_result -> _resume_generator
+    the deadline passes    expire -> _resume_generator, which throws the timeout into the generator
+
+When the generator returns its verdict, `_finish` releases the socket and reports it.
 """
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Callable, Generator
-from functools import partial
-from ipaddress import ip_address
 from typing import Any, Final, Protocol
 
 from keepalive_py.checkers.operations import (
-    Calculate,
     Call,
     Connect,
-    GetSource,
     OpenDatagram,
-    Ping,
     Probe,
     ProbeFailed,
-    Receive,
-    RequestWithTcpOption,
-    Run,
-    Send,
-    SendSyn,
     SilenceInDoubt,
-    StartTls,
-    Warn,
 )
 from keepalive_py.config.model import SslFiles
 from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
@@ -37,26 +31,20 @@ from keepalive_py.net import Endpoint
 from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.connection import PENDING, Connection, RingConnection
-from keepalive_py.probing.errno_map import LocalProbeError, local_error
+from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.probing.handlers import CONNECTION, FIRST_DATAGRAM, HANDLERS, REPLY
 from keepalive_py.probing.icmp_limits import IcmpLimits
 from keepalive_py.probing.long_runs import FREE_TIME, SLICE_TIME, TURN_TIME, WAKEUP_COST
 from keepalive_py.probing.own_drops import CONNTRACK_FULL, OWN_DROPS
 from keepalive_py.probing.packets.half_open import HalfOpenCheck, HalfOpenSockets
 from keepalive_py.probing.packets.pings import PendingEcho, Pings
-from keepalive_py.probing.packets.raw_tcp_probe import RawTcpProbe
 from keepalive_py.probing.reactor import NO_DEADLINE, NOT_SCHEDULED, Reactor
-from keepalive_py.probing.sockets import SockAddr, encode_sockaddr, open_probe_socket, sockaddr
+from keepalive_py.probing.sockets import SockAddr
 from keepalive_py.probing.tls import TlsConnection
-from keepalive_py.system import log
 
 __all__ = ["ProbeContext", "ProbeRun", "StartCall", "Task"]
 
 CLOSE_NOTIFY_TIMEOUT: Final = 1.0  # seconds
-# What a run waits for. These words appear in the text of a timeout.
-CONNECTION: Final = "connection"
-REPLY: Final = "answer"
-# The reply to a datagram that may still be queued on this host, waiting for ARP or neighbour discovery.
-FIRST_DATAGRAM: Final = "datagram"
 NEIGHBOUR_TIMEOUT: Final = 5.0  # seconds; by default the kernel gives up after three requests in 3 s
 
 
@@ -105,6 +93,12 @@ class ProbeRun:
       *backlog*, a queue of callbacks that run after the other events.
     - Once its turns have taken FREE_TIME in all, the run is also *throttled* after each SLICE_TIME. The
       events of its socket are muted until the time that `long_runs` gives it.
+
+    | state | entered by | socket events | left by |
+    |---|---|---|---|
+    | waiting | `wait_for` | repeat the operation | its result, or the deadline |
+    | `_is_in_backlog` | `yield_if_turn_over` | ignored | `_leave_backlog` |
+    | `_is_throttled` | `_take_measured_turn` | muted | `expire` |
 
     The server is not to blame for the time in the backlog, throttled or in the queue of calculations, so that
     time is added to `deadline` and `_run_deadline`. The time spent on reading is not added, so an endless
@@ -465,187 +459,3 @@ class ProbeRun:
     def _set_timer(self) -> None:
         self._timer_at = self.deadline
         self.reactor.wheel.put(self, self.deadline)
-
-
-# The operations.
-
-
-def _connect(run: ProbeRun, request: Connect) -> Any:
-    OWN_DROPS.before_connect()
-    connection = _open(run, socket.SOCK_STREAM, request)
-    if connection.connect(run.address, request.data) is PENDING:
-        return run.wait_for(CONNECTION, request.timeout, connection.finish_connect)
-    return None
-
-
-def _open_datagram(run: ProbeRun, request: OpenDatagram) -> Any:
-    _open(run, socket.SOCK_DGRAM, request).connect(run.address)
-    run.datagram_target = request.target
-    if request.timeout >= 0.0:
-        run.limit_time(request.timeout)
-
-
-def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connection:
-    if run.connection is not None:
-        raise LocalProbeError(Reason.BUG, "a probe has one socket")
-    run.opening = request
-    target = request.target
-    interface = request.source.interface
-    has_ring = run.reactor.ring is not None and kind == socket.SOCK_STREAM
-    if target is not run.target:
-        address = sockaddr(target, interface)
-        run.address = encode_sockaddr(address) if has_ring else address
-        # The address is reused by the next run, unless it may contain the index of an interface,
-        # which changes when the interface is created anew.
-        run.target = target if interface is None else None
-        run.family = socket.AF_INET if target.address.version == 4 else socket.AF_INET6
-    connection_type = RingConnection if has_ring else Connection
-    sock = open_probe_socket(run.family, kind, request.source)
-    connection = connection_type(run.reactor, sock, kind, run.on_progress)
-    run.connection = connection
-    return connection
-
-
-def _start_tls(run: ProbeRun, request: StartTls) -> Any:
-    assert isinstance(run.connection, Connection)
-    files = request.files or run.context.ssl_files
-    tls = TlsConnection(run.connection, request, files, run.yield_if_turn_over)
-    run.connection = tls
-    return _result_or_wait(run, "end of the TLS handshake", request.timeout, tls.handshake(), tls.handshake)
-
-
-def _send(run: ProbeRun, request: Send) -> Any:
-    """Send the data. With `awaits_turn`, `icmp_limits` may first delay it; that wait has no deadline."""
-    if request.awaits_turn and run.datagram_target is not None:
-        run.task = run.context.icmp_limits.queue(run.datagram_target, partial(_send_in_turn, run, request))
-        if run.task is not None:
-            run.deadline = NO_DEADLINE
-            return PENDING
-    return _send_now(run, request)
-
-
-def _send_in_turn(run: ProbeRun, request: Send) -> None:
-    try:
-        result = _send_now(run, request)
-    except (ProbeFailed, LocalProbeError) as error:
-        result = error
-    run.on_result(result)
-
-
-def _send_now(run: ProbeRun, request: Send) -> Any:
-    assert run.connection is not None
-    if run.datagram_target is not None:
-        run.sent_at = run.reactor.clock()
-    result = run.connection.send(request.data)
-    return _result_or_wait(run, "acceptance of our data", request.timeout, result, run.connection.flush)
-
-
-def _receive(run: ProbeRun, request: Receive) -> Any:
-    connection = run.connection
-    assert connection is not None
-    connection.limit = request.limit
-    awaited = FIRST_DATAGRAM if request.awaits_neighbour else REPLY
-    # From the second read on, end the turn if it has lasted too long.
-    if run.has_read and run.yield_if_turn_over():
-        return run.wait_for(awaited, request.timeout, connection.receive)
-    run.has_read = True
-    return _result_or_wait(run, awaited, request.timeout, connection.receive(), connection.receive)
-
-
-def _get_source(run: ProbeRun, request: GetSource) -> Endpoint:
-    assert run.connection is not None
-    host, port, *_ = run.connection.local_address()
-    return Endpoint(ip_address(host.partition("%")[0]), port)
-
-
-def _result_or_wait(
-    run: ProbeRun, awaited: str, timeout: float, result: Any, operation: Callable[[], Any]
-) -> Any:
-    """Return `result`, or wait for `operation` if it is PENDING."""
-    if result is PENDING:
-        return run.wait_for(awaited, timeout, operation)
-    if timeout >= 0.0:
-        run.limit_time(timeout)
-    return result
-
-
-def _ping(run: ProbeRun, request: Ping) -> Any:
-    echo = run.prepared
-    if type(echo) is not PendingEcho or not echo.is_valid:
-        echo = run.prepared = run.context.pings.prepare(request, run.on_result)
-    echo.start()
-    run.task = echo
-    return run.wait_for("echo reply", request.timeout)
-
-
-def _send_syn(run: ProbeRun, request: SendSyn) -> Any:
-    check = run.prepared
-    if type(check) is not HalfOpenCheck or not check.is_valid:
-        check = run.prepared = run.context.half_open.prepare(request, run.on_result)
-    check.start()
-    run.task = check
-    return run.wait_for(CONNECTION, request.timeout)
-
-
-def _request_with_option(run: ProbeRun, request: RequestWithTcpOption) -> Any:
-    run.task = RawTcpProbe(run.reactor, request, run.on_result)
-    return run.wait_for(REPLY, request.timeout)
-
-
-def _calculate(run: ProbeRun, request: Calculate) -> Any:
-    """Run the function in the calculator's thread, and add its time in the queue to the run's deadlines."""
-    deadline = run.deadline
-    queued_at = began = run.reactor.clock()
-
-    def calculate() -> Any:
-        nonlocal began
-        # This runs in the calculator's thread. `on_result` reads `began` afterwards, on the event loop.
-        began = run.reactor.clock()
-        return request.function()
-
-    def on_result(result: Any) -> None:
-        run.deadline = deadline  # the next operation may have the timeout REMAINING
-        run.postpone(began - queued_at)
-        run.on_result(result)
-
-    run.deadline = NO_DEADLINE  # a calculation ends by itself
-    try:
-        run.task = run.context.calculator.submit(Calculate(calculate, request.penalty), on_result)
-    except OSError as error:
-        raise local_error(error.errno or 0, "thread for calculations") from None
-    return PENDING
-
-
-def _run_script(run: ProbeRun, request: Run) -> Any:
-    run.deadline = NO_DEADLINE  # the launcher ends the script after its timeout
-    run.task = run.context.launcher.launch(request.script, request.timeout, run.on_result)
-    return PENDING
-
-
-def _call(run: ProbeRun, request: Call) -> Any:
-    if run.context.start_call is None:
-        raise LocalProbeError(Reason.LOCAL_ERROR, "there is no worker for Python checks")
-    run.deadline = NO_DEADLINE  # the worker enforces the timeout
-    run.task = run.context.start_call(request, run.on_result)
-    return PENDING
-
-
-def _warn(run: ProbeRun, request: Warn) -> None:
-    log.frequent_event(f"Check of {request.server}: {request.text}", server=str(request.server))
-
-
-HANDLERS: Final[dict[type, Callable[[ProbeRun, Any], Any]]] = {
-    Connect: _connect,
-    SendSyn: _send_syn,
-    OpenDatagram: _open_datagram,
-    StartTls: _start_tls,
-    Send: _send,
-    Receive: _receive,
-    GetSource: _get_source,
-    Ping: _ping,
-    RequestWithTcpOption: _request_with_option,
-    Run: _run_script,
-    Calculate: _calculate,
-    Call: _call,
-    Warn: _warn,
-}

@@ -4,6 +4,9 @@ A chain of entries connects a socket, sends the request and waits for the first 
 one completion, so that most HTTP checks get their reply with a single event. epoll handles the rest of a
 connection. Each chain has a number, which is the `user_data` of its entries.
 
+    CONNECT --linked--> SEND --linked--> POLL_ADD    one completion: the first failure, or the reply
+    CONNECT                                          without a request
+
 SQ and CQ are the submission and the completion queue, and SQE and CQE their entries, as in io_uring(7).
 
 The sockets have ordinary descriptors. io_uring's own descriptors (IOSQE_FIXED_FILE) would save 5 µs more. But
@@ -166,6 +169,8 @@ class Ring:
         start, _length = memory.buffer_info()
         self._pending[chain] = (handler, memory, sock, not request)
         if request:
+            # Each row is an SQE: opcode, flags, ioprio, fd, offset, address, length, options, user_data.
+            # CONNECT takes the length of the sockaddr in `offset`.
             CHAIN.pack_into(
                 self._entries, offset,
                 CONNECT, LINKED, 0, fd, length, start, 0, 0, chain,

@@ -66,8 +66,8 @@ class Probes:
     ) -> None:
         subscription = self.subscriptions.get(checker)
         has_returned = self._note_departure(checker, server)
-        # `rs.source` is set for a server that comes from a pool.
-        if has_returned or (subscription is None and server.rs.source and not checker.up):
+        is_new_in_pool = subscription is None and server.rs.source
+        if has_returned or (is_new_in_pool and not checker.up):
             self._joined_at[checker] = self.engine.clock()
         if subscription is not None and has_returned:
             # Subscribe anew, so that the server is checked soon. Its last verdict may be about the server's

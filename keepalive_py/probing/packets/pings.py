@@ -188,12 +188,10 @@ class EchoSocket:
         """
         number, origin, kind, *_ = EXTENDED_ERROR.unpack_from(content)
         quoted = parse_echo(self._family, packet)
-        if (
-            quoted is None
-            or origin == SO_EE_ORIGIN_LOCAL
-            or kind in ADVISORY_TYPES[self._family]
-            or number == EMSGSIZE
-        ):
+        is_harmless = (
+            origin == SO_EE_ORIGIN_LOCAL or kind in ADVISORY_TYPES[self._family] or number == EMSGSIZE
+        )
+        if quoted is None or is_harmless:
             return
         if self._is_raw and quoted.identifier != self._identifier:
             return
