@@ -123,14 +123,16 @@ class ConcurrentRuns:
         """
         limit = max(MIN_BLOCKED, MIN_LOST_PART * growth.seconds)
         is_spinning = growth.thread_time - THREAD_TIME * growth.runs >= limit
-        if growth.blocked - running.blocked >= limit:
+        blocked_by_others = growth.blocked - running.blocked
+        if blocked_by_others >= limit:
             self._send(["stalled", BLOCKS])
-        elif is_spinning and failure.reason is Reason.TIMEOUT and not running.run.function.is_ours:
+            return DELAYED_BY_WORKER
+        if is_spinning and failure.reason is Reason.TIMEOUT and not running.run.function.is_ours:
             if not growth.modules:
                 self._send(["stalled", "keeps a processor busy in threads"])
-        elif growth.stalled - running.blocked < max(limit, MIN_STALL):
-            return failure
-        return DELAYED_BY_WORKER
+            return DELAYED_BY_WORKER
+        stalled_by_others = growth.stalled - running.blocked
+        return failure if stalled_by_others < max(limit, MIN_STALL) else DELAYED_BY_WORKER
 
     def _on_blocked(self, seconds: float) -> None:
         """Account for a callback that has blocked the loop, and tell the daemon if that happens too much.

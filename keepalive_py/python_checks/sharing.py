@@ -29,6 +29,8 @@ INDIRECT_ACCESS: Final = frozenset(
 DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 CONSTANT_PARTS: Final = (ast.Constant, ast.Tuple, ast.BinOp, ast.UnaryOp, ast.operator, ast.unaryop, ast.Load)
 
+References = defaultdict[str, set[str]]  # the names that each global name refers to
+
 
 def find_groups(origin: str, names: set[str]) -> list[set[str]]:
     """Group the functions `names` of the file or module `origin`.
@@ -70,8 +72,16 @@ def group_names(tree: ast.Module, names: set[str], is_user_package: Callable[[st
     """
     if INDIRECT_ACCESS & _used_names(tree, is_user_package):
         return [names]
+    state, uses = _analyse_globals(tree, names, is_user_package)
+    return _merge_by_shared_state(names, state, uses)
+
+
+def _analyse_globals(
+    tree: ast.Module, names: set[str], is_user_package: Callable[[str], bool]
+) -> tuple[set[str], References]:
+    """Return the global names that hold state, and what each global name refers to."""
     state = {USER_MODULES, *_mutated_globals(tree)}
-    uses: defaultdict[str, set[str]] = defaultdict(set)  # the names that each global name refers to
+    uses: References = defaultdict(set)
     for statement in tree.body:
         bound = set(_bound_names(statement))
         used = _used_names(statement, is_user_package)
@@ -85,6 +95,10 @@ def group_names(tree: ast.Module, names: set[str], is_user_package: Callable[[st
             bound |= _reachable_names(used, uses) & state
         for name in bound:
             uses[name] |= used
+    return state, uses
+
+
+def _merge_by_shared_state(names: set[str], state: set[str], uses: References) -> list[set[str]]:
     groups: list[set[str]] = []
     for name in sorted(names):
         # The function and the state that it can reach are merged with every group that overlaps them.
@@ -95,7 +109,7 @@ def group_names(tree: ast.Module, names: set[str], is_user_package: Callable[[st
     return [group & names for group in groups]
 
 
-def _reachable_names(names: Iterable[str], uses: defaultdict[str, set[str]]) -> set[str]:
+def _reachable_names(names: Iterable[str], uses: References) -> set[str]:
     """Return the names, and all that they refer to directly or indirectly."""
     reached = set(names)
     pending = list(reached)

@@ -3,6 +3,16 @@
 A worker is replaced by one that forks for each run (see `forked_runs`) at its first stall, and at its second
 crash or leak within RELAPSE_TIME. The runs that were interrupted have no verdict yet, so the next worker
 repeats them.
+
+    daemon                         worker
+    Setup                    ->
+                             <-    "importing" for each function, and "unusable" if that fails
+    sets `is_ready`          <-    "ready"
+    Request                  ->
+    finishes the Ticket      <-    "verdict"
+    resets the watchdog      <-    any message, such as "alive"
+    replaces the worker      <-    "stalled" or "exhausted"; also a crash, or silence
+    None, from `retire`      ->    ends
 """
 
 from __future__ import annotations
@@ -183,13 +193,8 @@ class Supervisor(WorkerProcess):
         if self.setup.forks or self.is_stopping:
             self._interrupt()
             return
-        if is_stall or (
-            self._replaced_at is not None and self._loop.time() - self._replaced_at < RELAPSE_TIME
-        ):
-            self.setup = replace(self.setup, forks=True)
-            what = f"the function {cause}, so each run gets a process and new globals"
-            remedy = STALL_REMEDY if is_stall else END_REMEDY
-            self._isolation.report(Problem("check_isolated", what, self.name, remedy=remedy))
+        if is_stall or self._was_replaced_recently():
+            self._switch_to_forking(cause, STALL_REMEDY if is_stall else END_REMEDY)
         elif cause != CRASHES:
             log.event(f"{self.title} {cause}: replacing it", kind="worker")
         self._replaced_at = self._loop.time()
@@ -199,6 +204,14 @@ class Supervisor(WorkerProcess):
         self._running = {}
         for ticket in interrupted.values():
             self.submit(ticket)
+
+    def _was_replaced_recently(self) -> bool:
+        return self._replaced_at is not None and self._loop.time() - self._replaced_at < RELAPSE_TIME
+
+    def _switch_to_forking(self, cause: str, remedy: str) -> None:
+        self.setup = replace(self.setup, forks=True)
+        what = f"the function {cause}, so each run gets a process and new globals"
+        self._isolation.report(Problem("check_isolated", what, self.name, remedy=remedy))
 
     def _interrupt(self) -> None:
         self.is_ready = False
@@ -212,7 +225,8 @@ class Supervisor(WorkerProcess):
         runs_as = self.setup.runs_as
         # No operator has asked for a restart or a retry, so a user's code then gets strict script security.
         is_unattended = self._started_at or self.setup.accepted is not None
-        if is_unattended and not all(function is None or function.is_ours for function in functions):
+        has_user_code = any(function is not None and not function.is_ours for function in functions)
+        if is_unattended and has_user_code:
             runs_as = unattended(runs_as)
         self._started_at = time.time_ns()
         self.send(replace(self.setup, functions=functions, runs_as=runs_as))
@@ -258,7 +272,7 @@ class Supervisor(WorkerProcess):
     def note_attempt(self, other: Supervisor) -> None:
         """Record the result of a retry in the worker `other`, which has failed too.
 
-        Its errors, files and start time let `would_fail_again` judge by the latest attempt.
+        Its errors, files and start time let `would_fail_again` go by the latest attempt.
         """
         self.errors.update(
             {function: text for function, text in other.errors.items() if function in self.errors}

@@ -79,17 +79,21 @@ class Worker:
         # because a change of the user clears the setting.
         end_with_parent()
         if setup.forks:
-            for task in asyncio.all_tasks() - {asyncio.current_task()}:  # those of the imports
-                task.cancel()
-            for function in self._functions:
-                if not function.is_ours:
-                    self._importer.forget(function)
+            self._discard_import_state()
             self.runs = ForkedRuns(self._load_again, self._channel.send)
         else:
             self.runs = ConcurrentRuns(self._loop, self._functions, self._channel.send)
         self._loop.on_progress = self._on_progress
         files = {path: changed_at(path) for path in self._import_guard.seen.copy()}
         self._channel.send(["ready", self._importer.sources, files])
+
+    def _discard_import_state(self) -> None:
+        """Drop the tasks and modules of the user's imports, which each forked run makes anew."""
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+        for function in self._functions:
+            if not function.is_ours:
+                self._importer.forget(function)
 
     def _import(self, *, is_ours: bool) -> None:
         for index, function in enumerate(self._setup.functions):

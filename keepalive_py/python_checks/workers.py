@@ -109,7 +109,9 @@ class Workers:
             _, function = key
             error = worker.errors.get(function)
             previous_error = self._workers[key].errors.get(function) if key in self._workers else None
-            if error not in (None, previous_error) or not (worker.is_ready or worker.errors):
+            has_new_error = error is not None and error != previous_error
+            has_not_started = not worker.is_ready and not worker.errors
+            if has_new_error or has_not_started:
                 failures.append(_describe(needs[key], error or "no worker starts"))
         if failures:
             self._end_trial()
