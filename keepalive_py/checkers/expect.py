@@ -152,7 +152,7 @@ def _wait_for(step: Step, reply: bytes, config: ExpectCheck) -> Generator[Operat
                     raise ProbeFailed(failure.reason, f"expected {step.value!r}: {failure}") from None
         if not data:
             reason = Reason.BAD_ANSWER if reply else Reason.CLOSED
-            raise ProbeFailed(reason, f"expected {step.value!r}, got {_shown(reply, config)}")
+            raise ProbeFailed(reason, f"expected {step.value!r}, got {_excerpt_for_log(reply, config)}")
         reply += data
         timeout = REMAINING
 
@@ -171,7 +171,7 @@ def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
             raise ProbeFailed(Reason.REGEX_TIMEOUT, f"the search for {step.value!r} took too long") from None
 
 
-def _shown(reply: bytes, config: ExpectCheck) -> str:
+def _excerpt_for_log(reply: bytes, config: ExpectCheck) -> str:
     """Return the beginning of a reply for the log. Secrets that the server has echoed are hidden."""
     text = hide_in_reply(decode_text(reply), secrets_of(config), MIN_HIDDEN_WORD)
     return repr(text[:MAX_SHOWN]) if reply else "nothing"

@@ -43,7 +43,7 @@ class ProbeFailed(Exception):
         self.detail = detail
 
 
-class SilenceInDoubt(ProbeFailed):
+class InconclusiveTimeout(ProbeFailed):
     """A UDP timeout that proves nothing: our checks had used up the host's ICMP rate limit.
 
     See `probing.icmp_limits`.
@@ -124,8 +124,8 @@ class StartTls:
 class Send:
     """Send all of `data` (a datagram on a UDP socket). Result: None.
 
-    With `awaits_turn`, if the target host has recently caused a `SilenceInDoubt`, the datagram is delayed
-    until that host can send an ICMP error again.
+    With `awaits_turn`, if the target host has recently caused a `InconclusiveTimeout`, the datagram is
+    delayed until that host can send an ICMP error again.
     """
 
     data: bytes
@@ -140,7 +140,8 @@ class Receive:
 
     `awaits_neighbour` is for checks that take silence for success, and makes sure that the silence is the
     server's. If the request has not left this host at the timeout, the engine waits for the result of ARP or
-    neighbour discovery. If the server's ICMP rate limit may have hidden an error, it raises `SilenceInDoubt`.
+    neighbour discovery. If the server's ICMP rate limit may have hidden an error, it raises
+    `InconclusiveTimeout`.
     """
 
     limit: int

@@ -6,8 +6,8 @@
 - With a pattern, the length and the first bytes of the reply must match too. An empty datagram never matches
   a pattern, although it does in keepalived.
 
-If the server's ICMP rate limit may have hidden an error (`SilenceInDoubt`), the datagram is sent again. After
-MAX_DATAGRAMS such timeouts the verdict is Unknown.
+If the server's ICMP rate limit may have hidden an error (`InconclusiveTimeout`), the datagram is sent again.
+After MAX_DATAGRAMS such timeouts the verdict is Unknown.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import (
     Checker,
+    InconclusiveTimeout,
     OpenDatagram,
     Probe,
     ProbeFailed,
     Receive,
     Send,
-    SilenceInDoubt,
     source_of,
 )
 from keepalive_py.config.blocks.check import NetworkCheckConfig
@@ -92,7 +92,7 @@ def udp_check(config: UdpCheck) -> Probe:
         try:
             # One extra byte reveals a reply that is too long.
             reply = yield Receive(config.max_reply_length + 1, config.connect_timeout, accepts_silence)
-        except SilenceInDoubt:
+        except InconclusiveTimeout:
             continue
         except ProbeFailed as failed:
             if failed.reason is Reason.TIMEOUT and accepts_silence:

@@ -1,7 +1,7 @@
 """Limits the CPU time of health checks whose servers keep sending.
 
 `ProbeRun` reads in *turns* of TURN_TIME. A run whose turns add up to more than FREE_TIME is a *long run*, and
-has to rest after each further SLICE_TIME.
+is throttled after each further SLICE_TIME.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ __all__ = ["FREE_TIME", "SHARE", "SLICE_TIME", "TURN_TIME", "WAKEUP_COST", "Long
 
 TURN_TIME: Final = 0.001  # s for which a probe reads, before the others get their turn
 FREE_TIME: Final = 0.1  # s of turns after which a run is a long one
-SLICE_TIME: Final = 0.005  # s of reading between two rests of a long run
+SLICE_TIME: Final = 0.005  # s of reading between two waits of a long run
 SHARE: Final = 0.25  # of a processor, for all long runs together
 WAKEUP_COST: Final = 0.00005  # s; an estimate of the event loop's overhead for one turn
 
@@ -33,10 +33,10 @@ class LongRuns:
         """Account for a slice of `cost` seconds that has just ended, and return when its run may continue.
 
         All long runs share one timeline, on which each slice reserves `cost / SHARE` seconds. A slice of 5 ms
-        reserves 20 ms, so a single long run rests for about 15 ms.
+        reserves 20 ms, so a single long run waits for about 15 ms.
         """
         # The reservation counts from when the slice was due. The timer wheel may have begun the slice up to
-        # one tick late, and that delay has already been a rest.
+        # one tick late, and that delay has already throttled the run.
         due = now - cost - self._tick
         self._paused_until = max(self._paused_until, due) + cost / SHARE
         return self._paused_until

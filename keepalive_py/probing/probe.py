@@ -20,10 +20,10 @@ from typing import Any, Final, Protocol
 from keepalive_py.checkers.operations import (
     Call,
     Connect,
+    InconclusiveTimeout,
     OpenDatagram,
     Probe,
     ProbeFailed,
-    SilenceInDoubt,
 )
 from keepalive_py.config.model import SslFiles
 from keepalive_py.health.verdict import Failed, Reason, Unknown, Verdict
@@ -389,7 +389,7 @@ class ProbeRun:
             self._extend_for_neighbour()
             assert self.datagram_target is not None
             if not self.context.icmp_limits.note_silence(self.datagram_target, self.sent_at):
-                failure_type = SilenceInDoubt
+                failure_type = InconclusiveTimeout
         # The steps above may have extended the deadline.
         if now < self.deadline:
             if self.deadline < self._timer_at and not self._is_throttled:

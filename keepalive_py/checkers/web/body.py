@@ -15,7 +15,7 @@ from keepalive_py.checkers.web.regex import TooSlow, UnusablePattern, compile_pa
 from keepalive_py.health.verdict import Failed, Reason, Unknown
 
 if TYPE_CHECKING:
-    from keepalive_py.checkers.web.http import Sequence, Url
+    from keepalive_py.checkers.web.http import Url, UrlSequence
 
 WINDOW: Final = 1 << 20  # bytes of a body that are searched before more is read
 # From this many windows on, searches get a penalty, like slow searches. `probing.calculator` limits all
@@ -94,7 +94,7 @@ class Body:
         self.failure = failure
 
 
-def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operation, Any, None]:
+def search(body: Body, memory: UrlSequence, *, is_whole: bool) -> Generator[Operation, Any, None]:
     """Search `body.kept`, and then either end the search or prepare the next window.
 
     `is_whole` says that the body is complete. The time limit applies to each search, so one server's response
@@ -130,7 +130,7 @@ def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operati
     return body.end(Failed(Reason.REGEX, detail) if found is url.regex_no_match else None)
 
 
-def _timed_out(memory: Sequence) -> Failed | Unknown:
+def _timed_out(memory: UrlSequence) -> Failed | Unknown:
     memory.timeouts += 1
     detail = f"the search for the pattern took longer than {SEARCH_TIMEOUT:g} s"
     if memory.timeouts < MAX_SEARCH_TIMEOUTS:

@@ -1,7 +1,7 @@
 """HTTP_GET: the responses for all urls meet their criteria. keepalived.conf(5).
 
-Each run requests one url, in the order of the file; `Sequence` keeps the position between runs. A success is
-a `partial` verdict, which does not yet bring the server up, unless it completes the sequence.
+Each run requests one url, in the order of the file; `UrlSequence` keeps the position between runs. A success
+is a `partial` verdict, which does not yet bring the server up, unless it completes the sequence.
 
 A url that fails is repeated until it passes, and then the sequence restarts. With the urls A and B, a failure
 of B leads to: B fails, B passes (partial), A passes (partial), B passes. So even a server with one url must
@@ -328,27 +328,27 @@ class Request:
     """The parts of a request for one url that are the same in every run, computed once.
 
     - `data`: the encoded request.
-    - `hello`: the TLS handshake; None for HTTP_GET.
+    - `handshake`: the TLS handshake; None for HTTP_GET.
     - `first_read`, `next_read`: the operations that receive the response.
     - `criteria`: the url's key in GOOD_REPLIES.
-    - `whole`: the verdict when this url completes the sequence.
+    - `final_verdict`: the verdict when this url completes the sequence.
     """
 
-    __slots__ = ("criteria", "data", "first_read", "hello", "next_read", "url", "whole")
+    __slots__ = ("criteria", "data", "final_verdict", "first_read", "handshake", "next_read", "url")
 
     def __init__(
-        self, config: HttpCheckConfig, url: Url, read_timeout: float, hello: StartTls | None
+        self, config: HttpCheckConfig, url: Url, read_timeout: float, handshake: StartTls | None
     ) -> None:
         host = url.virtualhost or config.virtualhost or host_of(config.target)
         self.url = url
-        self.hello = hello
+        self.handshake = handshake
         check_headers = [header.text for header in config.headers]
         url_headers = [header.text for header in url.headers]
         body = None if url.body is None else url.body.encode()
         self.data = encode_get(
             url.path, host, config.http_protocol, check_headers, url_headers, method=url.method, body=body
         )
-        self.criteria = _criteria(
+        self.criteria = _criteria_token(
             url.method,
             url.digest,
             url.status,
@@ -358,9 +358,9 @@ class Request:
             url.regex_min_offset,
             url.regex_max_offset,
         )
-        self.first_read = _read(config.connect_timeout)
-        self.next_read = _read(read_timeout)
-        self.whole = _success(criterion(url), url.path, False)
+        self.first_read = _receive_operation(config.connect_timeout)
+        self.next_read = _receive_operation(read_timeout)
+        self.final_verdict = _success(criterion(url), url.path, False)
 
 
 # The following objects are equal for many servers, so they are cached. Shared objects take less memory and
@@ -368,7 +368,7 @@ class Request:
 
 
 @lru_cache(maxsize=64)
-def _read(timeout: float) -> Receive:
+def _receive_operation(timeout: float) -> Receive:
     return Receive(CHUNK_SIZE, timeout)
 
 
@@ -378,7 +378,7 @@ def _success(criterion: str, path: str, is_partial: bool) -> Passed:
 
 
 @lru_cache(maxsize=1024)
-def _criteria(*_values: object) -> object:
+def _criteria_token(*_values: object) -> object:
     """Return a token that stands for these values, and is faster to hash and compare than they are.
 
     The cache returns the same object for equal arguments. After an eviction they get a new token, which only
@@ -387,19 +387,19 @@ def _criteria(*_values: object) -> object:
     return object()
 
 
-class Sequence:
+class UrlSequence:
     """The state of a check between runs: its position in the list of urls. It implements `Exchange`.
 
     `request` and `data` are for the next run. `timeouts` counts the regex searches in a row that took too
     long.
     """
 
-    __slots__ = ("_position", "_repeating", "_requests", "data", "request", "timeouts")
+    __slots__ = ("_position", "_repeats_failed_url", "_requests", "data", "request", "timeouts")
     LIMIT: ClassVar[int] = CHUNK_SIZE
 
     def __init__(self, requests: tuple[Request, ...]) -> None:
         self._requests = requests
-        self._repeating = False  # the present url has failed; when it passes, the sequence restarts
+        self._repeats_failed_url = False  # the present url has failed; when it passes, the sequence restarts
         self._position = 0
         self.request = requests[0]
         self.data = self.request.data
@@ -415,36 +415,40 @@ class Sequence:
     def passed(self) -> Passed:
         """Advance after a success; return the verdict, which is `partial` before the last url."""
         request = self.request
-        whole = not self._repeating and self._position == len(self._requests) - 1
-        self._position = 0 if self._repeating or whole else self._position + 1
-        self._repeating = False
+        is_last = not self._repeats_failed_url and self._position == len(self._requests) - 1
+        self._position = 0 if self._repeats_failed_url or is_last else self._position + 1
+        self._repeats_failed_url = False
         self.request = self._requests[self._position]
         self.data = self.request.data
-        return request.whole if whole else _success(request.whole.detail, request.url.path, True)
+        return (
+            request.final_verdict
+            if is_last
+            else _success(request.final_verdict.detail, request.url.path, True)
+        )
 
     def failed(self) -> None:
-        self._repeating = True
+        self._repeats_failed_url = True
 
 
-def sequence(config: HttpGet) -> Sequence:
+def sequence(config: HttpGet) -> UrlSequence:
     requests = tuple(Request(config, url, config.connect_timeout, None) for url in config.urls)
-    return Sequence(requests)
+    return UrlSequence(requests)
 
 
-def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
+def http_get(config: HttpCheckConfig, memory: UrlSequence) -> Probe:
     """Request the next url of HTTP_GET or SSL_GET, read the whole response and evaluate it."""
     request = memory.request
     url = request.url
     try:
-        if request.hello is None and not config.proxy_protocol:
+        if request.handshake is None and not config.proxy_protocol:
             # The request goes with the connect, so that io_uring can submit both together.
             yield connection(config, request.data)
         else:
             yield connection(config)
             if config.proxy_protocol:
                 yield from send_proxy_header(config.proxy_protocol, config.target)
-            if request.hello is not None:
-                yield request.hello
+            if request.handshake is not None:
+                yield request.handshake
             yield Send(request.data, config.connect_timeout)
         reply = yield request.first_read
         cached_verdict = memory.recognize(reply)

@@ -131,10 +131,10 @@ class Pattern:
             raise TooSlow(timeout) from None
         if match is None and is_whole:
             return False
-        found = len(text) if match is None else match.start()
-        if self.first_line and text.find("\n" if self.characters else b"\n", start, found) >= 0:
+        match_start = len(text) if match is None else match.start()
+        if self.first_line and text.find("\n" if self.characters else b"\n", start, match_start) >= 0:
             return False
-        offset = len(encode_text(text[:found])) if self.characters else found
+        offset = len(encode_text(text[:match_start])) if self.characters else match_start
         if last is not None and offset > last:
             return False
         # In an incomplete body, a match at the end is not certain: `$` and `\b` match there, but may not when
@@ -219,20 +219,20 @@ def translate(pattern: str, dollar_endonly: bool) -> str:
     for token in TOKEN.finditer(pattern):
         text = token[0]
         if members < 0:
-            parts.append(_outside(token, dollar_endonly))
+            parts.append(_translate_outside_class(token, dollar_endonly))
             members = 0 if text == "[" else -1
         elif text == "]" and members:
             parts.append(text)
             members = -1
         else:
-            parts.append(_in_class(token))
+            parts.append(_translate_in_class(token))
             is_negation = text == "^" and parts[-2] == "["
             if not is_negation:
                 members += 1
     return "".join(parts)
 
 
-def _outside(token: re.Match[str], dollar_endonly: bool) -> str:
+def _translate_outside_class(token: re.Match[str], dollar_endonly: bool) -> str:
     text = token[0]
     if token["quoted"] is not None:
         return re.escape(token["quoted"])
@@ -247,7 +247,7 @@ def _outside(token: re.Match[str], dollar_endonly: bool) -> str:
     return ESCAPES.get(text, text)
 
 
-def _in_class(token: re.Match[str]) -> str:
+def _translate_in_class(token: re.Match[str]) -> str:
     text = token[0]
     if token["quoted"] is not None:
         return re.escape(token["quoted"])

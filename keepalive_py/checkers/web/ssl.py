@@ -14,8 +14,8 @@ from keepalive_py.checkers.web.http import (
     HttpCheckConfig,
     HttpMessages,
     Request,
-    Sequence,
     Url,
+    UrlSequence,
     at_most,
     http_get,
     sharing_key,
@@ -82,9 +82,9 @@ class SslGet(HttpCheckConfig):
             draft.warn("ca-unused", "tls_ca has no effect without tls_verify", field="tls_ca", may_recur=True)
 
 
-def sequence(config: SslGet) -> Sequence:
+def sequence(config: SslGet) -> UrlSequence:
     requests = tuple(Request(config, url, REMAINING, hello(config, url)) for url in config.urls)
-    return Sequence(requests)
+    return UrlSequence(requests)
 
 
 def hello(config: SslGet, url: SslUrl) -> StartTls:

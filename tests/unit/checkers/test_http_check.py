@@ -16,8 +16,8 @@ from keepalive_py.checkers.web.http import (
     CHECKER,
     MAX_UNUSED_BYTES,
     HttpGet,
-    Sequence,
     Url,
+    UrlSequence,
     http_get,
     sequence,
 )
@@ -34,7 +34,7 @@ def check(*urls: Url, **more: Any) -> HttpGet:
     return HttpGet(target=TARGET, urls=urls or (Url(path="/"),), **more)
 
 
-def run(config: HttpGet, *answers: Any, memory: Sequence | None = None) -> tuple[list[Any], Verdict]:
+def run(config: HttpGet, *answers: Any, memory: UrlSequence | None = None) -> tuple[list[Any], Verdict]:
     """What the generator wanted, and its verdict; an exception as answer is thrown in. A calculation
     without an answer is performed."""
     probe = http_get(config, memory or sequence(config))
@@ -369,7 +369,7 @@ PASS, FAIL = (OK, b""), (b"HTTP/1.0 500 X\r\n\r\n", b"")
 THREE = (Url(path="/a"), Url(path="/b"), Url(path="/c"))
 
 
-def asked(config: HttpGet, memory: Sequence, answers: tuple[bytes, ...]) -> tuple[str, Verdict]:
+def asked(config: HttpGet, memory: UrlSequence, answers: tuple[bytes, ...]) -> tuple[str, Verdict]:
     wishes, found = run(config, *answers, memory=memory)
     return wishes[0].data.split()[1].decode(), found
 
