@@ -450,10 +450,13 @@ def http_get(config: HttpCheckConfig, memory: UrlSequence) -> Probe:
             if request.handshake is not None:
                 yield request.handshake
             yield Send(request.data, config.connect_timeout)
+
         reply = yield request.first_read
         cached_verdict = memory.recognize(reply)
         if cached_verdict is not None:
             return cached_verdict
+
+        # The reply is new, so parse it and read the rest of the response.
         reader = ResponseReader(url.method != "HEAD")
         body = None if url.digest is None and url.regex is None else Body(url)
         piece = reader.feed(reply)
@@ -468,6 +471,7 @@ def http_get(config: HttpCheckConfig, memory: UrlSequence) -> Probe:
                 break
             received = yield request.next_read
             piece = reader.feed(received)
+
         # A body that is shorter than its Content-Length is logged, but does not fail the check by itself.
         if reader.complete and reader.missing:
             yield Warn(config.target, f"{url.path} lacks {reader.missing} of its {reader.length} bytes")

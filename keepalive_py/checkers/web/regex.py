@@ -86,9 +86,14 @@ TOKEN: Final = re.compile(
 )
 # `regex` compiles a repetition such as `x{1000}` by writing it out. This limits the size of the result.
 MAX_SIZE: Final = 200_000
-# One item for `expanded_size`: a repetition {m,n} with m as group 1, a comment, a character class, an escape,
-# or any other character.
-ITEM: Final = r"(?s)\{\s*(\d[\d\s]*)(?:,[\d\s]*)?\}|\(\?#[^)]*\)|\[\^?\]?(?:\\.|[^]\\])*\]|\\.|."
+# One item for `expanded_size`.
+ITEM: Final = (
+    r"(?s)\{\s*(\d[\d\s]*)(?:,[\d\s]*)?\}"  # a repetition {m,n}, with m as group 1
+    r"|\(\?#[^)]*\)"  # a comment
+    r"|\[\^?\]?(?:\\.|[^]\\])*\]"  # a character class
+    r"|\\."  # an escape
+    r"|."
+)
 MAX_STRETCH: Final = 8  # the factor by which the time limit of a search may grow on a busy node
 
 
@@ -213,17 +218,17 @@ def expanded_size(pattern: str) -> int:
 def translate(pattern: str, dollar_endonly: bool) -> str:
     """Convert the syntax of PCRE2 to that of `regex`."""
     parts: list[str] = []
-    # How many members the open character class has so far, not counting `[` and `^`; -1 outside a class. A
-    # `]` as the first member is a literal and does not close the class.
-    members = -1
+    is_in_class = False
+    members = 0  # of the open character class, not counting `[` and `^`
     for token in TOKEN.finditer(pattern):
         text = token[0]
-        if members < 0:
+        if not is_in_class:
             parts.append(_translate_outside_class(token, dollar_endonly))
-            members = 0 if text == "[" else -1
-        elif text == "]" and members:
+            is_in_class = text == "["
+            members = 0
+        elif text == "]" and members:  # as the first member, it is a literal
             parts.append(text)
-            members = -1
+            is_in_class = False
         else:
             parts.append(_translate_in_class(token))
             is_negation = text == "^" and parts[-2] == "["
