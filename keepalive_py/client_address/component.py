@@ -100,14 +100,14 @@ class ModuleManager(Component):
         self._in_namespace = in_namespace
         self._loader = loader or Loader(LoadedByUs(state, boot_id()))
         # For each module that failed to load: the last pause, and the time of the next attempt.
-        self._failures: dict[str, tuple[float, float]] = {}
-        self._programs: dict[str, ToaModule] = {}  # the settings with which we have loaded each module
+        self._load_backoffs: dict[str, tuple[float, float]] = {}
+        self._loaded_settings: dict[str, ToaModule] = {}  # the settings with which we have loaded each module
         # By name: the identity (versions and parameters) of the module at its last verification, and the
         # time.
-        self._verified: dict[str, tuple[object, float]] = {}
+        self._last_verifications: dict[str, tuple[object, float]] = {}
         self._logged = LogOnce()
         self._task: asyncio.Task[None] | None = None
-        self._checked = asyncio.Event()
+        self._has_checked = asyncio.Event()
         self._wake = asyncio.Event()
 
     async def configure(self, config: Config) -> None:
@@ -115,9 +115,9 @@ class ModuleManager(Component):
         if block == self.block:
             return
         self.block = block
-        self._failures.clear()
-        self._verified.clear()
-        self._checked.clear()
+        self._load_backoffs.clear()
+        self._last_verifications.clear()
+        self._has_checked.clear()
         if block is None:
             self.states = {}
             self._on_change()
@@ -128,7 +128,7 @@ class ModuleManager(Component):
     async def wait_checked(self) -> None:
         """Wait until the modules of this block were inspected, loaded and verified once."""
         if self.block is not None:
-            await self._checked.wait()
+            await self._has_checked.wait()
 
     async def close(self, *, keep_table: bool = False) -> None:
         if self._task is not None:
@@ -172,7 +172,7 @@ class ModuleManager(Component):
                     if block is self.block:
                         self._replace_states(states)
                 if block is self.block:
-                    self._checked.set()
+                    self._has_checked.set()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._wake.wait(), block.check_interval if block is not None else None)
 
@@ -213,7 +213,7 @@ class ModuleManager(Component):
         state = inspect(module, self._loader.ours)
         # An eBPF program that an earlier process has loaded may be older, or have other settings. So it is
         # replaced unless this process has loaded it with the present settings.
-        is_current = not module.config.is_program or self._programs.get(module.name) == module.config
+        is_current = not module.config.is_program or self._loaded_settings.get(module.name) == module.config
         needs_load = state.loaded is None or not is_current
         if needs_load and not block.watch_only:
             state = self._load(module, state, now)
@@ -229,7 +229,7 @@ class ModuleManager(Component):
 
     def _load(self, module: Wanted, state: ModuleState, now: float) -> ModuleState:
         """Load a module and return its new state. After a failure, retries back off."""
-        pause, next_attempt = self._failures.get(module.name, (0.0, 0.0))
+        pause, next_attempt = self._load_backoffs.get(module.name, (0.0, 0.0))
         if now < next_attempt:
             old = self.states.get(module.name)
             return dataclasses.replace(state, error=old.error if old is not None else "")
@@ -238,10 +238,10 @@ class ModuleManager(Component):
             self._loader.load(module.config)
         except ModuleRefused as refused:
             pause = max(next_pause(pause), PAUSE_FACTOR * (time.monotonic() - began))
-            self._failures[module.name] = (pause, now + pause)
+            self._load_backoffs[module.name] = (pause, now + pause)
             return dataclasses.replace(inspect(module, self._loader.ours), error=str(refused))
-        self._failures.pop(module.name, None)
-        self._programs[module.name] = module.config
+        self._load_backoffs.pop(module.name, None)
+        self._loaded_settings[module.name] = module.config
         return inspect(module, self._loader.ours)
 
     def _verify(
@@ -258,12 +258,12 @@ class ModuleManager(Component):
         identity = None
         if module is not None:
             identity = (module.srcversion, module.version, tuple(module.parameters.items()))
-        last_identity, verified_at = self._verified.get(state.name, (NOT_VERIFIED, 0.0))
+        last_identity, verified_at = self._last_verifications.get(state.name, (NOT_VERIFIED, 0.0))
         is_current = last_identity == identity and (not interval or now < verified_at + interval)
         if old is not None and is_current and old.results is not None:
             return dataclasses.replace(state, results=old.results)
         results = verify(state.wanted.layouts, self._in_namespace, loaded=module is not None)
-        self._verified[state.name] = (identity, now)
+        self._last_verifications[state.name] = (identity, now)
         return dataclasses.replace(state, results=tuple(results))
 
 

@@ -117,17 +117,17 @@ class Result:
 
 def evaluate(trials: Sequence[Trial], *, loaded: bool) -> Result:
     """Evaluate the trials of one layout and one kind of listener."""
-    whole = next(trial for trial in trials if trial.option_position is OptionPosition.ALL)
+    deciding = next(trial for trial in trials if trial.option_position is OptionPosition.ALL)
     read_from = tuple(
         trial.option_position
         for trial in trials
         if trial.option_position is not OptionPosition.ALL and trial.at_accept
     )
-    verdict, detail = _verdict(whole, loaded)
-    return Result(whole.layout, whole.listener, verdict, detail, read_from)
+    outcome, detail = _outcome_and_detail(deciding, loaded)
+    return Result(deciding.layout, deciding.listener, outcome, detail, read_from)
 
 
-def _verdict(trial: Trial, loaded: bool) -> tuple[ModuleOutcome, str]:
+def _outcome_and_detail(trial: Trial, loaded: bool) -> tuple[ModuleOutcome, str]:
     if trial.seen is None:
         return ModuleOutcome.UNTRIED, trial.error
     if trial.works:
@@ -145,19 +145,19 @@ def _difference(trial: Trial, seen: Seen) -> str:
 
 def overall_status(results: Iterable[Result], *, loaded: bool) -> Tristate:
     """Return whether a module works. Without results it works if it is loaded."""
-    verdicts = [result.verdict for result in results if result.decides]
-    if any(verdict in (ModuleOutcome.BROKEN, ModuleOutcome.NOT_LOADED) for verdict in verdicts):
+    outcomes = [result.verdict for result in results if result.decides]
+    if any(outcome in (ModuleOutcome.BROKEN, ModuleOutcome.NOT_LOADED) for outcome in outcomes):
         return Tristate.NO
-    if ModuleOutcome.UNTRIED in verdicts:
+    if ModuleOutcome.UNTRIED in outcomes:
         return Tristate.UNKNOWN if loaded else Tristate.NO
-    return Tristate.YES if verdicts or loaded else Tristate.NO
+    return Tristate.YES if outcomes or loaded else Tristate.NO
 
 
 def summary(results: Sequence[Result], *, loaded: bool) -> ModuleOutcome:
-    """Return the worst verdict."""
-    order = (ModuleOutcome.BROKEN, ModuleOutcome.NOT_LOADED, ModuleOutcome.UNTRIED, ModuleOutcome.WORKS)
-    verdicts = {result.verdict for result in results if result.decides}
-    for verdict in order:
-        if verdict in verdicts:
-            return verdict
+    """Return the worst outcome."""
+    worst_first = (ModuleOutcome.BROKEN, ModuleOutcome.NOT_LOADED, ModuleOutcome.UNTRIED, ModuleOutcome.WORKS)
+    outcomes = {result.verdict for result in results if result.decides}
+    for outcome in worst_first:
+        if outcome in outcomes:
+            return outcome
     return ModuleOutcome.UNTRIED if loaded else ModuleOutcome.NOT_LOADED

@@ -178,7 +178,7 @@ class OptionInserter(Component):
         self._program = None
         await self._end_task()
         try:
-            await self._run(program.remove)
+            await self._run_in_namespace(program.remove)
         except (KeepaliveError, OSError) as error:
             log.event(f"Cannot remove the eBPF program for client addresses: {error}")
             return
@@ -187,7 +187,7 @@ class OptionInserter(Component):
 
     async def _update(self, program: InsertProgram) -> list[Problem]:
         try:
-            added = await self._run(program.update)
+            added = await self._run_in_namespace(program.update)
         except (KeepaliveError, OSError) as error:
             return [replace(FAILURE, evidence=f"Client addresses are not sent to real servers: {error}")]
         if added:
@@ -196,7 +196,7 @@ class OptionInserter(Component):
         evidence = f"toa insert: {', '.join(program.absent)} is missing, down, or part of another interface"
         return [replace(FAILURE, evidence=evidence)] if program.absent else []
 
-    async def _run(self, function: Callable[[], T]) -> T:
+    async def _run_in_namespace(self, function: Callable[[], T]) -> T:
         async with self._lock:
             with short_switch_interval():
                 return await asyncio.to_thread(run_in, self._namespace, function)
@@ -218,7 +218,7 @@ class InsertProgram:
         self.attached: set[filters.Interface] = set()
         # The interfaces with an egress filter. None until the first update, which removes the filters that an
         # earlier process may have left.
-        self._at_egress: set[filters.Interface] | None = None
+        self._egress_interfaces: set[filters.Interface] | None = None
         self.absent: list[str] = []  # configured interfaces that cannot have a filter
         self._loaded: programs.LoadedPrograms | None = None
 
@@ -237,12 +237,12 @@ class InsertProgram:
         names = set(self.block.interfaces)
         wanted = {interface for interface in interfaces if not names or interface.name in names}
         # Only the SYN proxy needs filters at the egress, on all interfaces.
-        if self._at_egress is None:
+        if self._egress_interfaces is None:
             filters.detach([] if self.has_syn_proxy else interfaces, filters.EGRESS)
-            self._at_egress = set()
+            self._egress_interfaces = set()
         wanted_at_egress = set(interfaces) if self.has_syn_proxy else set()
-        _attach(loaded, filters.EGRESS, self._at_egress, wanted_at_egress)
-        missing = _attach(loaded, filters.INGRESS, self.attached, wanted)
+        _sync_filters(loaded, filters.EGRESS, self._egress_interfaces, wanted_at_egress)
+        missing = _sync_filters(loaded, filters.INGRESS, self.attached, wanted)
         self.absent = sorted(names - {interface.name for interface in wanted})
         return [interface.name for interface in missing]
 
@@ -259,10 +259,10 @@ class InsertProgram:
     def _set_services(self, loaded: programs.LoadedPrograms, configured: set[Endpoint]) -> None:
         services = loaded.maps["services"]
         for endpoint in configured - self.services:
-            services[_key(endpoint)] = bytes(4)
+            services[_service_key(endpoint)] = bytes(4)
             self.services.add(endpoint)
         for endpoint in self.services - configured:
-            del services[_key(endpoint)]
+            del services[_service_key(endpoint)]
             self.services.discard(endpoint)
 
     def remove(self) -> None:
@@ -280,7 +280,7 @@ class InsertProgram:
         return read_counters(self._loaded.maps["counters"], INSERT_COUNTERS)
 
 
-def _attach(
+def _sync_filters(
     loaded: programs.LoadedPrograms,
     direction: int,
     attached: set[filters.Interface],
@@ -302,5 +302,5 @@ def _attach(
     return missing
 
 
-def _key(endpoint: Endpoint) -> bytes:
+def _service_key(endpoint: Endpoint) -> bytes:
     return packed_ipv6(endpoint.address) + struct.pack("!HH", endpoint.port, 0)
