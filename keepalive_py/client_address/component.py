@@ -13,7 +13,7 @@ import functools
 import threading
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from keepalive_py import dataclasses
 from keepalive_py.client_address.flavours import Wanted, wanted
@@ -41,9 +41,23 @@ T = TypeVar("T")
 # The pause before a retry is at least so many times as long as the failed attempt, in which DKMS may have
 # compiled.
 PAUSE_FACTOR: Final = 10
-# A sentinel that equals no module's identity. None would not do, because it is the identity of a module that
-# is not loaded.
-NOT_VERIFIED: Final = object()
+
+
+class Backoff(NamedTuple):
+    """The wait after a module has failed to load."""
+
+    pause: float = 0.0
+    next_attempt: float = 0.0
+
+
+class Verification(NamedTuple):
+    """What was tested, and when."""
+
+    identity: object  # the module's versions and parameters; None if it was not loaded
+    at: float
+
+    def is_valid(self, identity: object, interval: float, now: float) -> bool:
+        return self.identity == identity and (not interval or now < self.at + interval)
 
 
 async def run_in_daemon_thread(function: Callable[[], T]) -> T:
@@ -99,12 +113,10 @@ class ModuleManager(Component):
         self._on_change = on_change
         self._in_namespace = in_namespace
         self._loader = loader or Loader(LoadedByUs(state, boot_id()))
-        # For each module that failed to load: the last pause, and the time of the next attempt.
-        self._load_backoffs: dict[str, tuple[float, float]] = {}
+        # These three are by the name of the module.
+        self._load_backoffs: dict[str, Backoff] = {}
         self._loaded_settings: dict[str, ToaModule] = {}  # the settings with which we have loaded each module
-        # By name: the identity (versions and parameters) of the module at its last verification, and the
-        # time.
-        self._last_verifications: dict[str, tuple[object, float]] = {}
+        self._last_verifications: dict[str, Verification] = {}
         self._logged = LogOnce()
         self._task: asyncio.Task[None] | None = None
         self._has_checked = asyncio.Event()
@@ -229,7 +241,7 @@ class ModuleManager(Component):
 
     def _load(self, module: Wanted, state: ModuleState, now: float) -> ModuleState:
         """Load a module and return its new state. After a failure, retries back off."""
-        pause, next_attempt = self._load_backoffs.get(module.name, (0.0, 0.0))
+        pause, next_attempt = self._load_backoffs.get(module.name, Backoff())
         if now < next_attempt:
             old = self.states.get(module.name)
             return dataclasses.replace(state, error=old.error if old is not None else "")
@@ -238,7 +250,7 @@ class ModuleManager(Component):
             self._loader.load(module.config)
         except ModuleRefused as refused:
             pause = max(next_pause(pause), PAUSE_FACTOR * (time.monotonic() - began))
-            self._load_backoffs[module.name] = (pause, now + pause)
+            self._load_backoffs[module.name] = Backoff(pause, now + pause)
             return dataclasses.replace(inspect(module, self._loader.ours), error=str(refused))
         self._load_backoffs.pop(module.name, None)
         self._loaded_settings[module.name] = module.config
@@ -258,12 +270,12 @@ class ModuleManager(Component):
         identity = None
         if module is not None:
             identity = (module.srcversion, module.version, tuple(module.parameters.items()))
-        last_identity, verified_at = self._last_verifications.get(state.name, (NOT_VERIFIED, 0.0))
-        is_current = last_identity == identity and (not interval or now < verified_at + interval)
+        last = self._last_verifications.get(state.name)
+        is_current = last is not None and last.is_valid(identity, interval, now)
         if old is not None and is_current and old.results is not None:
             return dataclasses.replace(state, results=old.results)
         results = verify(state.wanted.layouts, self._in_namespace, loaded=module is not None)
-        self._last_verifications[state.name] = (identity, now)
+        self._last_verifications[state.name] = Verification(identity, now)
         return dataclasses.replace(state, results=tuple(results))
 
 

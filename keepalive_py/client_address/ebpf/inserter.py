@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from keepalive_py.client_address.component import block_of
 from keepalive_py.client_address.ebpf.counters import INSERT_COUNTERS, read_counters
@@ -43,9 +43,16 @@ T = TypeVar("T")
 CHECK_INTERVAL: Final = 10.0  # seconds between two searches for new interfaces and deleted filters
 FILE: Final = Format("toa_insertion.json", 2)
 FILTER_NAME: Final = "keepalive_py"
-PROGRAMS: Final = {  # for Ethernet and for tunnels
-    filters.INGRESS: ("toa_ethernet", "toa_tunnel"),
-    filters.EGRESS: ("toa_out", "toa_tunnel_out"),
+
+
+class ProgramNames(NamedTuple):
+    ethernet: str
+    tunnel: str
+
+
+PROGRAMS: Final = {
+    filters.INGRESS: ProgramNames("toa_ethernet", "toa_tunnel"),
+    filters.EGRESS: ProgramNames("toa_out", "toa_tunnel_out"),
 }
 
 
@@ -229,29 +236,35 @@ class InsertProgram:
         """
         loaded = self._load()
         self._set_services(loaded, set(self.configured))
+        self._write_settings(loaded)
+        interfaces = filters.interfaces()
+        names = set(self.block.interfaces)
+        wanted = {interface for interface in interfaces if not names or interface.name in names}
+        self._sync_egress(loaded, interfaces)
+        missing = _sync_filters(loaded, filters.INGRESS, self.attached, wanted)
+        self.absent = sorted(names - {interface.name for interface in wanted})
+        return [interface.name for interface in missing]
+
+    def _write_settings(self, loaded: programs.LoadedPrograms) -> None:
         kind4 = self.block.option_kind
         kind6 = self.block.option_kind_ipv6 or kind4
         settings = struct.pack("BB?xI", kind4, kind6, self.has_syn_proxy, self.block.mtu)
         loaded.maps["settings"][bytes(4)] = settings  # under the key 0
-        interfaces = filters.interfaces()
-        names = set(self.block.interfaces)
-        wanted = {interface for interface in interfaces if not names or interface.name in names}
-        # Only the SYN proxy needs filters at the egress, on all interfaces.
+
+    def _sync_egress(self, loaded: programs.LoadedPrograms, interfaces: list[filters.Interface]) -> None:
+        """Give all interfaces an egress filter if the SYN proxy is used, and otherwise none."""
         if self._egress_interfaces is None:
             filters.detach([] if self.has_syn_proxy else interfaces, filters.EGRESS)
             self._egress_interfaces = set()
-        wanted_at_egress = set(interfaces) if self.has_syn_proxy else set()
-        _sync_filters(loaded, filters.EGRESS, self._egress_interfaces, wanted_at_egress)
-        missing = _sync_filters(loaded, filters.INGRESS, self.attached, wanted)
-        self.absent = sorted(names - {interface.name for interface in wanted})
-        return [interface.name for interface in missing]
+        wanted = set(interfaces) if self.has_syn_proxy else set()
+        _sync_filters(loaded, filters.EGRESS, self._egress_interfaces, wanted)
 
     def _load(self) -> programs.LoadedPrograms:
         """Load the programs once. Those for the egress are loaded only when the SYN proxy needs them."""
         egress = PROGRAMS[filters.EGRESS]
         if self._loaded is None:
             self._loaded = programs.load("toa_insert", without=egress)
-        if self.has_syn_proxy and egress[0] not in self._loaded.programs:
+        if self.has_syn_proxy and egress.ethernet not in self._loaded.programs:
             more = programs.load("toa_insert", self._loaded.maps, without=PROGRAMS[filters.INGRESS])
             self._loaded = programs.LoadedPrograms({**self._loaded.programs, **more.programs}, more.maps)
         return self._loaded
