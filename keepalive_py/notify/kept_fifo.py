@@ -28,7 +28,7 @@ READ_TIME: Final = 2.0  # s from the last write until the FIFO is examined
 STABLE_TIME: Final = 5.0  # s after which a script that was started again counts as running
 
 
-def _is_forked(script: Script, path: str) -> bool:
+def _has_running_subshell(script: Script, path: str) -> bool:
     """Return whether a subshell of the script is running, which has the script's own command line.
 
     Looking for a process that has the FIFO open is not enough: a subshell that opens the FIFO for each line
@@ -65,7 +65,7 @@ class KeptFifo:
         self._refusal_reason = refusal_reason
         self._opening: disk.Job[Fifo] | None = None  # an attempt to open it that a stalled disk has delayed
         self._reader: Running | None = None  # the script, while it runs
-        self._ended: Running | None = None  # the last run, which may have left a child that reads
+        self._last_reader: Running | None = None  # the last run, which may have left a child that reads
         self._timer: asyncio.TimerHandle | None = None
         self._condition = Condition()
         self.repair(is_vetted=True)
@@ -78,7 +78,9 @@ class KeptFifo:
             self.fifo.write(line)
         except FifoError as error:
             self.lost += 1
-            self._fail("fifo_full", "lines are lost", str(error), "start the program that reads it")
+            self._report_and_retry(
+                "fifo_full", "lines are lost", str(error), "start the program that reads it"
+            )
         self._repair_later()
 
     def _repair_later(self) -> None:
@@ -97,7 +99,9 @@ class KeptFifo:
             self._repair(is_vetted=is_vetted)
         except disk.DiskStalled as error:
             text = f"{error.filename}: {error.strerror}"
-            self._fail("fifo_unusable", "the notify FIFO cannot be examined", text, "fix the disk")
+            self._report_and_retry(
+                "fifo_unusable", "the notify FIFO cannot be examined", text, "fix the disk"
+            )
 
     def _open(self) -> Fifo:
         """Open the FIFO. Raises FifoError, DiskStalled. After a stall the next call gets the late result."""
@@ -115,19 +119,19 @@ class KeptFifo:
             self.fifo = self.fifo or self._open()
         except FifoError as error:
             remedy = f"create the directory of {self._path}, or correct the path or the user"
-            self._fail("fifo_unusable", "the notify FIFO is not open", str(error), remedy)
+            self._report_and_retry("fifo_unusable", "the notify FIFO is not open", str(error), remedy)
             return
         self._condition.clear(kind="fifo_unusable")
-        is_read = not self.fifo.has_unread()
-        if is_read:
+        is_drained = not self.fifo.has_unread()
+        if is_drained:
             self._condition.clear(kind="fifo_full")
             self._condition.clear(kind="fifo_unread")
         if self._script is not None and self._reader is None:
-            self._replace_reader(self._script, self.fifo, is_read=is_read, is_vetted=is_vetted)
+            self._replace_reader(self._script, self.fifo, is_read=is_drained, is_vetted=is_vetted)
         self._condition.retry(self.repair)
 
-    def _replace_reader(self, script: Script, fifo: Fifo, *, is_read: bool, is_vetted: bool) -> None:
-        """Start the script if the FIFO needs a reader. `is_read` means that no lines are waiting in it.
+    def _replace_reader(self, script: Script, fifo: Fifo, *, is_drained: bool, is_vetted: bool) -> None:
+        """Start the script if the FIFO needs a reader. `is_drained` means that no lines are waiting in it.
 
         After an earlier run of the script has ended:
 
@@ -135,18 +139,20 @@ class KeptFifo:
         - If it has succeeded, it is started again only when lines are waiting.
         - If it has failed, it is started again.
         """
-        if self._ended is not None:
-            if disk.call(self._path, fifo.has_other_reader) or _is_forked(script, self._path):
+        if self._last_reader is not None:
+            if disk.call(self._path, fifo.has_other_reader) or _has_running_subshell(script, self._path):
                 self._condition.clear(kind="fifo_script_ended")
-                if not is_read:
+                if not is_drained:
                     text = f"{script.command} has ended, and what it has started leaves lines unread"
                     remedy = "make the reader faster, or end it; the daemon then starts the script again"
-                    self._fail("fifo_unread", "the reader of the notify FIFO is behind", text, remedy)
+                    self._report_and_retry(
+                        "fifo_unread", "the reader of the notify FIFO is behind", text, remedy
+                    )
                 return
-            if not self._ended.failure:
-                if is_read:
+            if not self._last_reader.failure:
+                if is_drained:
                     return
-                self._report_reader(f"{script.command} has ended, and lines stay unread")
+                self._report_missing_reader(f"{script.command} has ended, and lines stay unread")
         self._start_reader(script, is_vetted=is_vetted)
 
     def _start_reader(self, script: Script, *, is_vetted: bool) -> None:
@@ -156,10 +162,10 @@ class KeptFifo:
             if reader is None or reader is not self._reader:
                 return
             self._reader = None
-            self._ended = reader
+            self._last_reader = reader
             text = f"notify fifo script of {self._path} terminated"
             if reader.failure:
-                self._report_reader(f"{text}: {script.command}: {reader.failure}")
+                self._report_missing_reader(f"{text}: {script.command}: {reader.failure}")
             else:
                 log.frequent_event(text)
                 self._repair_later()
@@ -174,25 +180,27 @@ class KeptFifo:
             reader = self._launch(replace(script, argv=(*script.argv, self._path)), on_exit)
             self._reader = reader
         except LaunchFailed as failure:
-            self._report_reader(f"Call of script {script.command} failed: {failure}")
+            self._report_missing_reader(f"Call of script {script.command} failed: {failure}")
         else:
             # An earlier failure stays a problem until the new process has lasted for STABLE_TIME.
             for problem in self._condition.problems:
                 if problem.kind == "fifo_script_ended":
                     self._condition.report(problem, lasts=STABLE_TIME)
 
-    def _report_reader(self, text: str) -> None:
+    def _report_missing_reader(self, text: str) -> None:
         remedy = with_rights_remedy("fix the script; the daemon starts it again")
-        self._fail("fifo_script_ended", "the script of the notify FIFO does not run", text, remedy)
+        self._report_and_retry(
+            "fifo_script_ended", "the script of the notify FIFO does not run", text, remedy
+        )
 
-    def _fail(self, kind: str, what: str, text: str, remedy: str) -> None:
+    def _report_and_retry(self, kind: str, what: str, text: str, remedy: str) -> None:
         self._condition.report(Problem(kind, what, self._path, text, remedy), text)
         self._condition.retry(self.repair)
 
     def _close_fifo(self) -> None:
         reader = self._reader
         self._reader = None
-        self._ended = None
+        self._last_reader = None
         if reader is not None:
             reader.kill(signal.SIGTERM)
         if self.fifo is not None:

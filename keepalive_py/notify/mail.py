@@ -99,13 +99,14 @@ class Mailer:
         recipients: Sequence[str] | None = None  # None: all that are configured at the time of the attempt
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.retry_time
-        has_lost = False  # a recipient was refused for good, so the problem stays even after a success
+        # A recipient was refused for good, so the problem stays even after a success.
+        has_lost_recipient = False
         while self.configured:
             try:
                 refused = await self.transmit(self.settings, message, recipients)
                 for recipient, refusal in refused.items():
                     if refusal.permanent:
-                        has_lost = True
+                        has_lost_recipient = True
                         log.event(f"mail '{message.subject}' dropped for {recipient}: {refusal}")
                         self._report(f"{recipient}: {refusal}")
                 recipients = [name for name, refusal in refused.items() if not refusal.permanent]
@@ -120,7 +121,7 @@ class Mailer:
                     return
                 await self.condition.back_off()
             else:
-                if not has_lost:
+                if not has_lost_recipient:
                     self.condition.clear()
                 return
 

@@ -67,7 +67,7 @@ class ScriptChecker:
     wrong: bool = False
     unproven: int = 0
     retried: frozenset[Script] = frozenset()
-    of_checks: set[str] = field(default_factory=set)  # the programs of removed checks
+    removed_check_programs: set[str] = field(default_factory=set)  # the programs of removed checks
     required: set[Script] = field(default_factory=set)  # the scripts that are more than notifications
 
     def may_arrive_later(self, script: Script) -> bool:
@@ -90,12 +90,12 @@ class ScriptChecker:
         for program, reason in reasons.items():
             kind = "script_disabled"
             what = "the script is left out"
-            if program in self.of_checks:
+            if program in self.removed_check_programs:
                 kind = "check_cannot_run"
                 what = "a check cannot run, so a failure of the server goes unnoticed"
             yield Problem(kind, what, program, reason, f"fix {program}; it is used as soon as it is safe")
 
-    def remark(self, text: str) -> None:
+    def add_log_line(self, text: str) -> None:
         self.remarks[text] = None
 
     def run(self, config: Config, known: KnownBlocks | None = None) -> Config:
@@ -110,14 +110,14 @@ class ScriptChecker:
         )
         vrrp = self.vrrp(config)
         if self.unproven:
-            self.remark(f"{self.unproven} real servers with alpha stay down: their checks cannot run")
-        statuses = {vetted.status for vetted in self.known.values()}
+            self.add_log_line(f"{self.unproven} real servers with alpha stay down: their checks cannot run")
+        statuses = {decision.status for decision in self.known.values()}
         if statuses or self.policy.unknown_user:
-            for text in self.policy.remarks:
-                self.remark(text)
+            for text in self.policy.log_lines:
+                self.add_log_line(text)
         self.wrong |= self.policy.unknown_user
         if not self.policy.enforce and statuses - NO_SCRIPT:
-            self.remark(
+            self.add_log_line(
                 f"{VIOLATION} There are insecure scripts." if ScriptStatus.INSECURE in statuses else VIOLATION
             )
         return dataclasses.replace(config, global_defs=settings, virtual_servers=servers, **vrrp)
@@ -147,10 +147,10 @@ class ScriptChecker:
         }
 
     def track_script(self, name: str, script: Script | None) -> Script | None:
-        vetted = None if script is None else self.require(script)
-        if vetted is None or vetted.script is None:
-            self.remark(f"Disabling track script {name}: it cannot run, and instances do not track it")
-        return None if vetted is None else vetted.script
+        decision = None if script is None else self.require(script)
+        if decision is None or decision.script is None:
+            self.add_log_line(f"Disabling track script {name}: it cannot run, and instances do not track it")
+        return None if decision is None else decision.script
 
     def with_notify_scripts(self, blocks: Mapping[str, K]) -> dict[str, K]:
         checked = {}
@@ -199,15 +199,15 @@ class ScriptChecker:
         script = getattr(check, "script", None)
         if not isinstance(script, Script):
             return check
-        vetted = self.require(script)
-        if vetted.script is None:
+        decision = self.require(script)
+        if decision.script is None:
             words = " ".join(f"'{word}'" for word in script.argv)
-            why = WHY_REMOVED[vetted.status].format(words)
-            self.remark(why)
+            why = WHY_REMOVED[decision.status].format(words)
+            self.add_log_line(why)
             self.disabled[why] = None
-            self.of_checks.add(script.argv[0])
-            self.wrong |= vetted.status is ScriptStatus.NO_USER
-        return None if vetted.script is None else replace_fields(check, script=vetted.script)
+            self.removed_check_programs.add(script.argv[0])
+            self.wrong |= decision.status is ScriptStatus.NO_USER
+        return None if decision.script is None else replace_fields(check, script=decision.script)
 
     def never_passes(self, check: CheckConfig) -> bool:
         """Return whether a check starts in state down (`alpha`), and its script cannot run.
@@ -221,10 +221,10 @@ class ScriptChecker:
         """Return the checked script, or None. With any `use` but "notify" it counts as `required`."""
         if script is None:
             return None
-        vetted = self.evaluate(script) if use == "notify" else self.require(script)
-        if vetted.status is ScriptStatus.NO_USER:
-            self.remark(f"Failed to set default user for {use} script {script.command} - ignoring")
-        return vetted.script
+        decision = self.evaluate(script) if use == "notify" else self.require(script)
+        if decision.status is ScriptStatus.NO_USER:
+            self.add_log_line(f"Failed to set default user for {use} script {script.command} - ignoring")
+        return decision.script
 
     def status_of(self, script: Script) -> ScriptStatus:
         """Return the status of a script, without recording a decision or log lines.
@@ -238,13 +238,13 @@ class ScriptChecker:
         return self.evaluate(script)
 
     def evaluate(self, script: Script) -> ScriptDecision:
-        vetted = self.known.get(script)
-        if vetted is None:
+        decision = self.known.get(script)
+        if decision is None:
             check = vet_unattended if script in self.retried else vet
-            vetted = self.known[script] = check(script, self.policy)
-            for text in vetted.remarks:
-                self.remark(text)
-        return vetted
+            decision = self.known[script] = check(script, self.policy)
+            for text in decision.log_lines:
+                self.add_log_line(text)
+        return decision
 
 
 def map_checks(config: Config, change: Callable[[CheckConfig], CheckConfig]) -> Config:

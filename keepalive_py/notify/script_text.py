@@ -33,8 +33,16 @@ MAX_LINE: Final = 1000  # characters
 MAX_FILES: Final = 20  # for one program
 MAX_VARIANTS: Final = 20  # of the arguments of one program: ten thousand servers may each have their own
 # Programs and libraries of the system, which are not searched when a script names them.
-OF_THE_SYSTEM: Final = ("/bin/", "/sbin/", "/lib/", "/usr/bin/", "/usr/sbin/", "/usr/lib/", "/etc/init.d/")
-NO_FILES: Final = ("/proc/", "/sys/", "/dev/")  # never read, since they are not ordinary files
+SYSTEM_DIRECTORIES: Final = (
+    "/bin/",
+    "/sbin/",
+    "/lib/",
+    "/usr/bin/",
+    "/usr/sbin/",
+    "/usr/lib/",
+    "/etc/init.d/",
+)
+PSEUDO_FILE_SYSTEMS: Final = ("/proc/", "/sys/", "/dev/")  # never read, since they are not ordinary files
 
 # The patterns are plain strings, so that they are compiled only when used. Most nodes never use them.
 
@@ -124,18 +132,18 @@ def find_locations(scripts: Iterable[Script], matches: Callable[[str], bool]) ->
     for program, known in variants.items():
         origins = []
         for script in known.values():
-            origins += [origin for origin, line in _lines(script) if matches(line)]
+            origins += [origin for origin, line in _reachable_lines(script) if matches(line)]
         if origins:
             locations[program] = ", ".join(dict.fromkeys(origins))
     return locations
 
 
-def _lines(script: Script) -> Iterator[tuple[str, str]]:
+def _reachable_lines(script: Script) -> Iterator[tuple[str, str]]:
     """Yield location and text of the command, and of each line of the files that it names."""
     command = " ".join((script.link or script.argv[0], *script.argv[1:]))[:MAX_LINE]
     yield (f"{script.where.file}:{script.where.line}" if script.where else "its command"), command
     # The known shell variables. At first these are the arguments: $0, $1 and so on.
-    values = {str(number): word for number, word in enumerate(script.argv)}
+    variables = {str(number): word for number, word in enumerate(script.argv)}
     # The files that were found, each with whether it counts as a script even without `#!`.
     files = dict.fromkeys((script.argv[0], *re.findall(PATH, " ".join(script.argv[1:]))), True)
     waiting = list(files)
@@ -148,27 +156,27 @@ def _lines(script: Script) -> Iterator[tuple[str, str]]:
             if written.endswith("\\"):
                 begun += written[:-1]
                 continue
-            line = _expand((begun + written)[:MAX_LINE], values, os.path.dirname(file))
+            line = _expand((begun + written)[:MAX_LINE], variables, os.path.dirname(file))
             begun = ""
             # Learn variables from `NAME=value`, also after a word like `export`, and from `for NAME in ...`.
             if assigned := re.fullmatch(r"(?:\w+ )?(\w+) *= *[\"']?([^\"'`(;]*)[\"']?", line):
-                values[assigned[1]] = assigned[2]
+                variables[assigned[1]] = assigned[2]
             elif loop := re.match(r"for (\w+) in ([^;]*)", line):
-                values[loop[1]] = loop[2]
+                variables[loop[1]] = loop[2]
             yield f"{file}:{number}", line
             for path in re.findall(PATH, line):
-                if path not in files and not path.startswith(OF_THE_SYSTEM) and _is_file(path):
+                if path not in files and not path.startswith(SYSTEM_DIRECTORIES) and _is_file(path):
                     files[path] = line.startswith((". ", "source ")) or path.endswith((".sh", ".py"))
                     waiting.append(path)
 
 
-def _expand(line: str, values: dict[str, str], directory: str) -> str:
+def _expand(line: str, variables: dict[str, str], directory: str) -> str:
     """Return the line without its comment and the text that it only prints, with known variables expanded."""
     line = re.sub(r"(^|\s)#.*", "", line).strip()
     # Remove the text of commands that only print, but keep command substitutions in it.
     line = re.sub(r"""\b(echo|logger|printf?|log)\b(?:"(?:[^"`$]|\$(?!\())*"|[^;&|>"`(])*""", r"\1 ", line)
     line = re.sub(r'(?:\$\(|`)dirname "?\$0"?[)`]"?', lambda _: directory, line)  # $(dirname $0)
-    return re.sub(r"\$\{?(\w+)\}?", lambda name: values.get(name[1], name[0]), line)[:MAX_LINE]
+    return re.sub(r"\$\{?(\w+)\}?", lambda name: variables.get(name[1], name[0]), line)[:MAX_LINE]
 
 
 def _is_file(path: str) -> bool:
@@ -180,7 +188,7 @@ def _read(path: str, *, is_script: bool) -> str:
     """Return "" for a binary or unreadable file. Unless it `is_script`, it must begin with `#!`."""
     try:
         with disk.using(path):
-            content = b"" if path.startswith(NO_FILES) else content_of(path, MAX_BYTES)
+            content = b"" if path.startswith(PSEUDO_FILE_SYSTEMS) else content_of(path, MAX_BYTES)
     except (OSError, ValueError):
         return ""
     is_text = b"\0" not in content and (is_script or content.startswith(b"#!"))

@@ -51,15 +51,15 @@ NO_SCRIPT = frozenset({ScriptStatus.NOT_FOUND, ScriptStatus.NO_USER, ScriptStatu
 
 @dataclass(frozen=True, slots=True)
 class ScriptDecision:
-    """The checked script with its path resolved, or None if it must not run. `remarks` are log lines."""
+    """The checked script with its path resolved, or None if it must not run."""
 
     status: ScriptStatus
     script: Script | None
-    remarks: tuple[str, ...] = ()
+    log_lines: tuple[str, ...] = ()
 
     @property
     def reason(self) -> str:
-        return self.remarks[-1] if self.remarks else self.status.value
+        return self.log_lines[-1] if self.log_lines else self.status.value
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,7 @@ class ScriptPolicy:
     enforce: bool = False
     symlink_paths: bool = False
     supplementary: bool = False
-    remarks: tuple[str, ...] = ()
+    log_lines: tuple[str, ...] = ()
     unknown_user: bool = False
     accepted_directories: tuple[str, ...] = ()
 
@@ -88,13 +88,13 @@ class ScriptPolicy:
         else that of the daemon unless script security is enabled."""
         user = settings.script_user or DEFAULT_USER
         group = settings.script_group
-        remarks: tuple[str, ...] = ()
+        log_lines: tuple[str, ...] = ()
         unknown_user = False
         try:
             default: Account | None = account(user, group, supplementary=settings.set_supplementary_groups)
         except LookupError:
             unknown_user = settings.script_user is not None
-            remarks = (missing_account(user, group),)
+            log_lines = (missing_account(user, group),)
             fallback = not unknown_user and not settings.enable_script_security
             default = daemon_account() if fallback else None
         return cls(
@@ -102,7 +102,7 @@ class ScriptPolicy:
             settings.enable_script_security,
             settings.use_symlink_paths,
             settings.set_supplementary_groups,
-            remarks,
+            log_lines,
             unknown_user,
         )
 
@@ -131,14 +131,14 @@ def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
     if not script.then:
         return vet_command(script, policy)
     decisions = [vet_command(command, policy) for command in (script, *script.then)]
-    remarks = tuple(dict.fromkeys(text for decision in decisions for text in decision.remarks))
+    log_lines = tuple(dict.fromkeys(text for decision in decisions for text in decision.log_lines))
     worst = max(
         decisions, key=lambda decision: (decision.script is None, decision.status is ScriptStatus.INSECURE)
     )
     if worst.script is None:
-        return ScriptDecision(worst.status, None, remarks)
+        return ScriptDecision(worst.status, None, log_lines)
     first, *then = (decision.script for decision in decisions if decision.script is not None)
-    return ScriptDecision(worst.status, dataclasses.replace(first, then=tuple(then)), remarks)
+    return ScriptDecision(worst.status, dataclasses.replace(first, then=tuple(then)), log_lines)
 
 
 def vet_unattended(script: Script, policy: ScriptPolicy) -> ScriptDecision:
@@ -163,52 +163,52 @@ def vet_command(script: Script, policy: ScriptPolicy) -> ScriptDecision:
             ScriptStatus.OPENS, dataclasses.replace(script, argv=(SHELL, "-c", script.command))
         )
     with disk.using(script.argv[0]):
-        written, remarks = find_command(script.argv[0])
-        if written is None:
-            return ScriptDecision(ScriptStatus.NOT_FOUND, None, remarks)
-        return decide(script, written, runs_as, policy, remarks)
+        found_at, log_lines = find_command(script.argv[0])
+        if found_at is None:
+            return ScriptDecision(ScriptStatus.NOT_FOUND, None, log_lines)
+        return decide(script, found_at, runs_as, policy, log_lines)
 
 
 def decide(
-    script: Script, written: str, runs_as: Account, policy: ScriptPolicy, remarks: tuple[str, ...]
+    script: Script, found_at: str, runs_as: Account, policy: ScriptPolicy, log_lines: tuple[str, ...]
 ) -> ScriptDecision:
-    """Decide about a script that was found at the path `written`, which may have symbolic links."""
+    """Decide about a script that was found at the path `found_at`, which may have symbolic links."""
     try:
-        real = os.path.realpath(written, strict=True)
+        real = os.path.realpath(found_at, strict=True)
         status = os.stat(real)
     except OSError as error:
-        text = f"Script {written} cannot be accessed - {error.strerror}"
-        return ScriptDecision(ScriptStatus.NOT_FOUND, None, (*remarks, text))
+        text = f"Script {found_at} cannot be accessed - {error.strerror}"
+        return ScriptDecision(ScriptStatus.NOT_FOUND, None, (*log_lines, text))
     if not stat.S_ISREG(status.st_mode):
         return ScriptDecision(
-            ScriptStatus.REFUSED, None, (*remarks, f"Wrong file type found in script path '{written}'.")
+            ScriptStatus.REFUSED, None, (*log_lines, f"Wrong file type found in script path '{found_at}'.")
         )
     if not may_execute(real, status, runs_as):
         text = (
-            f"WARNING - script '{written}' is not executable for uid:gid {runs_as.uid}:{runs_as.gid}"
+            f"WARNING - script '{found_at}' is not executable for uid:gid {runs_as.uid}:{runs_as.gid}"
             " - disabling."
         )
-        return ScriptDecision(ScriptStatus.NOT_EXECUTABLE, None, (*remarks, text))
-    path = written if policy.symlink_paths else real
+        return ScriptDecision(ScriptStatus.NOT_EXECUTABLE, None, (*log_lines, text))
+    path = found_at if policy.symlink_paths else real
     usable = dataclasses.replace(
-        script, argv=(path, *script.argv[1:]), link="" if path == written else written
+        script, argv=(path, *script.argv[1:]), link="" if path == found_at else found_at
     )
     if not runs_with_root(status, runs_as):
-        return ScriptDecision(ScriptStatus.RUNS, usable, remarks)
+        return ScriptDecision(ScriptStatus.RUNS, usable, log_lines)
     unsafe = ""
-    if not is_safe(written, policy.accepted_directories):
-        unsafe = f"script '{written}'"
+    if not is_safe(found_at, policy.accepted_directories):
+        unsafe = f"script '{found_at}'"
     else:
         for argument in named_files(script.argv[1:]):
             if not is_safe(argument, policy.accepted_directories):
-                unsafe = f"'{argument}', an argument of script '{written}'"
+                unsafe = f"'{argument}', an argument of script '{found_at}'"
                 break
     if not unsafe:
-        return ScriptDecision(ScriptStatus.RUNS, usable, remarks)
+        return ScriptDecision(ScriptStatus.RUNS, usable, log_lines)
     text = f"Unsafe permissions found for {unsafe}"
     if policy.enforce:
-        return ScriptDecision(ScriptStatus.REFUSED, None, (*remarks, f"{text} - disabling."))
-    return ScriptDecision(ScriptStatus.INSECURE, usable, (*remarks, f"{text}."))
+        return ScriptDecision(ScriptStatus.REFUSED, None, (*log_lines, f"{text} - disabling."))
+    return ScriptDecision(ScriptStatus.INSECURE, usable, (*log_lines, f"{text}."))
 
 
 def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:

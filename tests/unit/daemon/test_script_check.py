@@ -45,7 +45,7 @@ def script(tmp_path: Path) -> Path:
 
 
 def vetting(*, enforce: bool = False) -> ScriptChecker:
-    return ScriptChecker(ScriptPolicy(daemon_account(), enforce=enforce, remarks=("about the user",)))
+    return ScriptChecker(ScriptPolicy(daemon_account(), enforce=enforce, log_lines=("about the user",)))
 
 
 def test_scripts_get_their_real_path(script: Path, tmp_path: Path) -> None:

@@ -62,14 +62,14 @@ def test_use_symlink_paths_keeps_the_path_as_written(directory: Path) -> None:
 def test_a_missing_script_is_disabled(directory: Path) -> None:
     vetted = vet(script(directory / "no.sh"), ScriptPolicy(ROOT))
     assert (vetted.status, vetted.script) == (ScriptStatus.NOT_FOUND, None)
-    assert vetted.remarks == (f"Script {directory}/no.sh cannot be accessed - No such file or directory",)
+    assert vetted.log_lines == (f"Script {directory}/no.sh cannot be accessed - No such file or directory",)
 
 
 def test_a_script_that_cannot_be_executed_is_disabled(directory: Path) -> None:
     path = made(directory / "x.sh", 0o644)
     vetted = vet(script(path), ScriptPolicy(ROOT))
     assert vetted.status is ScriptStatus.NOT_EXECUTABLE
-    assert vetted.remarks == (f"WARNING - script '{path}' is not executable for uid:gid 0:0 - disabling.",)
+    assert vetted.log_lines == (f"WARNING - script '{path}' is not executable for uid:gid 0:0 - disabling.",)
 
 
 @needs_root
@@ -84,7 +84,7 @@ def test_a_directory_that_the_user_may_not_search_disables_the_script(directory:
 def test_a_directory_is_no_script(directory: Path) -> None:
     vetted = vet(script(directory), ScriptPolicy(ROOT))
     assert vetted.status is ScriptStatus.REFUSED
-    assert vetted.remarks == (f"Wrong file type found in script path '{directory}'.",)
+    assert vetted.log_lines == (f"Wrong file type found in script path '{directory}'.",)
 
 
 def test_a_bare_name_is_searched_in_path(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,10 +93,10 @@ def test_a_bare_name_is_searched_in_path(directory: Path, monkeypatch: pytest.Mo
     vetted = vet(script("tell-them"), ScriptPolicy(NOBODY))
     assert vetted.script is not None
     assert vetted.script.argv == (str(path),)
-    assert vetted.remarks == (
+    assert vetted.log_lines == (
         f"WARNING - script `tell-them` resolved by path search to `{path}`. Please specify full path.",
     )
-    assert vet(script("nosuchcmd"), ScriptPolicy(NOBODY)).remarks == (
+    assert vet(script("nosuchcmd"), ScriptPolicy(NOBODY)).log_lines == (
         "Cannot find script nosuchcmd in path - disabling",
     )
 
@@ -157,7 +157,7 @@ def test_scripts_that_others_can_change_do_not_run_as_root(make, directory: Path
     path = make(directory)
     vetted = vet(script(path), ScriptPolicy(ROOT, enforce=True))
     assert (vetted.status, vetted.script) == (ScriptStatus.REFUSED, None)
-    assert vetted.remarks == (f"Unsafe permissions found for script '{path}' - disabling.",)
+    assert vetted.log_lines == (f"Unsafe permissions found for script '{path}' - disabling.",)
 
 
 @needs_root
@@ -167,7 +167,7 @@ def test_without_script_security_it_is_only_named(make, directory: Path) -> None
     vetted = vet(script(path), ScriptPolicy(ROOT))
     assert vetted.status is ScriptStatus.INSECURE
     assert vetted.script is not None
-    assert vetted.remarks == (f"Unsafe permissions found for script '{path}'.",)
+    assert vetted.log_lines == (f"Unsafe permissions found for script '{path}'.",)
 
 
 @needs_root
@@ -220,13 +220,13 @@ def test_a_file_among_the_arguments_is_evaluated_like_the_script(  # type: ignor
     path = make(directory)
     unsafe = f"Unsafe permissions found for '{path}', an argument of script '{form[0]}'"
     refused = vet(command(form, path), ScriptPolicy(ROOT, enforce=True))
-    assert (refused.status, refused.script, refused.remarks) == (
+    assert (refused.status, refused.script, refused.log_lines) == (
         ScriptStatus.REFUSED,
         None,
         (f"{unsafe} - disabling.",),
     )
     named = vet(command(form, path), ScriptPolicy(ROOT))
-    assert (named.status, named.remarks) == (ScriptStatus.INSECURE, (f"{unsafe}.",))
+    assert (named.status, named.log_lines) == (ScriptStatus.INSECURE, (f"{unsafe}.",))
     assert vet(command(form, path), ScriptPolicy(NOBODY, enforce=True)).status is ScriptStatus.RUNS
 
 
@@ -276,7 +276,7 @@ def test_the_daemon_s_own_user_is_the_last_resort(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(security, "account", no_such_user)
     policy = ScriptPolicy.of(GlobalDefs())
     assert policy.default == security.daemon_account()
-    assert policy.remarks == ("Script user 'keepalived_script' does not exist",)
+    assert policy.log_lines == ("Script user 'keepalived_script' does not exist",)
 
 
 @pytest.mark.parametrize(
