@@ -2,6 +2,12 @@
 
 The script (`notify_fifo_script`) is the FIFO's reader. It may exit and leave a child in the background that
 reads on. `Notifier` has one `KeptFifo` for each configured FIFO.
+
+All recovery goes through `repair`, which runs:
+
+- at the start and at each reload;
+- READ_TIME after the last write, or after the script has ended successfully;
+- again and again while a problem lasts.
 """
 
 from __future__ import annotations

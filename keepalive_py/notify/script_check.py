@@ -109,6 +109,11 @@ class ScriptChecker:
             vs if id(vs) in without_scripts else self.virtual_server(vs) for vs in config.virtual_servers
         )
         vrrp = self.vrrp(config)
+        self._summarize()
+        return dataclasses.replace(config, global_defs=settings, virtual_servers=servers, **vrrp)
+
+    def _summarize(self) -> None:
+        """Add the findings about the configuration as a whole, after all its scripts were checked."""
         if self.unproven:
             self.add_log_line(f"{self.unproven} real servers with alpha stay down: their checks cannot run")
         statuses = {decision.status for decision in self.known.values()}
@@ -120,7 +125,6 @@ class ScriptChecker:
             self.add_log_line(
                 f"{VIOLATION} There are insecure scripts." if ScriptStatus.INSECURE in statuses else VIOLATION
             )
-        return dataclasses.replace(config, global_defs=settings, virtual_servers=servers, **vrrp)
 
     def settings(self, settings: GlobalDefs) -> GlobalDefs:
         return replace_fields(

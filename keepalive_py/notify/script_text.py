@@ -55,7 +55,11 @@ FINDERS: Final = (
 )
 # What can precede the name of a command in a shell, including its directory.
 COMMAND: Final = (
-    r"(?:^|[;&|()`{!\[]|\s-c|\b(?:if|then|else|do|exec|nohup|sudo|timeout \w+)\s)[\s'\"]*(?:/[\w/]*/)?"
+    r"(?:^|[;&|()`{!\[]"  # the start of the line, or an operator
+    r"|\s-c"  # as in `sh -c`
+    r"|\b(?:if|then|else|do|exec|nohup|sudo|timeout \w+)\s)"  # a keyword, or a program that runs another
+    r"[\s'\"]*"  # then blanks and quotes
+    r"(?:/[\w/]*/)?"  # then the directory
 )
 # Commands that need more than the capabilities of our unit.
 PRIVILEGED: Final = (
@@ -75,18 +79,23 @@ def all_scripts(config: Config) -> Iterator[Script]:
 
 def addresses_keepalived(line: str) -> bool:
     """Return whether the line uses keepalived's process or unit name."""
-    # Matches, for example: `pidof keepalived`, `/etc/init.d/keepalived stop`, `awk '/keepalived/'`.
-    by_name = rf"\b(?:{FINDERS})\b[^;&|>]*?(?<![\w/.-]){NAME}|(?:init\.d|bin)/{NAME}|\bawk .{{1,9}}keepalived"
+    by_name = (
+        rf"\b(?:{FINDERS})\b[^;&|>]*?(?<![\w/.-]){NAME}"  # pidof keepalived
+        rf"|(?:init\.d|bin)/{NAME}"  # /etc/init.d/keepalived stop
+        r"|\bawk .{1,9}keepalived"  # awk '/keepalived/'
+    )
     return "eepalive" in line and bool(re.search(by_name, line) or uses_its_program(line))
 
 
 def uses_its_program(line: str) -> bool:
     """Return whether the line needs keepalived's executable or its number of processes, not just its name."""
-    # Matches, for example: `keepalived -t`, `killall /usr/sbin/keepalived`.
-    by_file = rf"{COMMAND}(?<!init\.d/)keepalived(?:\s+-|\s*(?:$|[;&]))|(?:killall|--exec)\b.*bin/{NAME}"
-    # Matches, for example: `pgrep keepalived | wc -l`, `grep -c keepalived`.
-    counted = rf"\b(?:ps|pgrep|pidof)\b.*{NAME}.*\bwc\b|grep +-\w*c.*{NAME}"
-    return "eepalive" in line and bool(re.search(f"{by_file}|{counted}", line))
+    pattern = (
+        rf"{COMMAND}(?<!init\.d/)keepalived(?:\s+-|\s*(?:$|[;&]))"  # keepalived -t
+        rf"|(?:killall|--exec)\b.*bin/{NAME}"  # killall /usr/sbin/keepalived
+        rf"|\b(?:ps|pgrep|pidof)\b.*{NAME}.*\bwc\b"  # pgrep keepalived | wc -l
+        rf"|grep +-\w*c.*{NAME}"  # grep -c keepalived
+    )
+    return "eepalive" in line and bool(re.search(pattern, line))
 
 
 def is_privileged(line: str) -> bool:
@@ -151,23 +160,33 @@ def _reachable_lines(script: Script) -> Iterator[tuple[str, str]]:
         if not waiting:
             return
         file = waiting.pop(0)
-        begun = ""  # the lines that a backslash has continued
-        for number, written in enumerate(_read(file, is_script=files[file]).split("\n"), 1):
-            if written.endswith("\\"):
-                begun += written[:-1]
-                continue
-            line = _expand((begun + written)[:MAX_LINE], variables, os.path.dirname(file))
-            begun = ""
-            # Learn variables from `NAME=value`, also after a word like `export`, and from `for NAME in ...`.
-            if assigned := re.fullmatch(r"(?:\w+ )?(\w+) *= *[\"']?([^\"'`(;]*)[\"']?", line):
-                variables[assigned[1]] = assigned[2]
-            elif loop := re.match(r"for (\w+) in ([^;]*)", line):
-                variables[loop[1]] = loop[2]
+        for number, raw_line in _join_continued_lines(_read(file, is_script=files[file])):
+            line = _expand(raw_line[:MAX_LINE], variables, os.path.dirname(file))
+            _learn_variable(line, variables)
             yield f"{file}:{number}", line
             for path in re.findall(PATH, line):
                 if path not in files and not path.startswith(SYSTEM_DIRECTORIES) and _is_file(path):
                     files[path] = line.startswith((". ", "source ")) or path.endswith((".sh", ".py"))
                     waiting.append(path)
+
+
+def _join_continued_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield numbered lines. Those that backslashes connect become one, with the number of the last."""
+    continued = ""
+    for number, line in enumerate(text.split("\n"), 1):
+        if line.endswith("\\"):
+            continued += line[:-1]
+        else:
+            yield number, continued + line
+            continued = ""
+
+
+def _learn_variable(line: str, variables: dict[str, str]) -> None:
+    """Record `NAME=value`, also after a word like `export`, and `for NAME in ...`."""
+    if assigned := re.fullmatch(r"(?:\w+ )?(\w+) *= *[\"']?([^\"'`(;]*)[\"']?", line):
+        variables[assigned[1]] = assigned[2]
+    elif loop := re.match(r"for (\w+) in ([^;]*)", line):
+        variables[loop[1]] = loop[2]
 
 
 def _expand(line: str, variables: dict[str, str], directory: str) -> str:

@@ -195,20 +195,23 @@ def decide(
     )
     if not runs_with_root(status, runs_as):
         return ScriptDecision(ScriptStatus.RUNS, usable, log_lines)
-    unsafe = ""
-    if not is_safe(found_at, policy.accepted_directories):
-        unsafe = f"script '{found_at}'"
-    else:
-        for argument in named_files(script.argv[1:]):
-            if not is_safe(argument, policy.accepted_directories):
-                unsafe = f"'{argument}', an argument of script '{found_at}'"
-                break
+    unsafe = _find_unsafe_file(script, found_at, policy)
     if not unsafe:
         return ScriptDecision(ScriptStatus.RUNS, usable, log_lines)
     text = f"Unsafe permissions found for {unsafe}"
     if policy.enforce:
         return ScriptDecision(ScriptStatus.REFUSED, None, (*log_lines, f"{text} - disabling."))
     return ScriptDecision(ScriptStatus.INSECURE, usable, (*log_lines, f"{text}."))
+
+
+def _find_unsafe_file(script: Script, found_at: str, policy: ScriptPolicy) -> str:
+    """Describe the first file of a command that another user than root can change, or return ""."""
+    if not is_safe(found_at, policy.accepted_directories):
+        return f"script '{found_at}'"
+    for argument in named_files(script.argv[1:]):
+        if not is_safe(argument, policy.accepted_directories):
+            return f"'{argument}', an argument of script '{found_at}'"
+    return ""
 
 
 def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:
