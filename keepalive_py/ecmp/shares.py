@@ -84,8 +84,8 @@ def move(
     """Return the effect of a change from the next hops `before` to `after`."""
     old = chooser(method, before, seed=seed)
     new = chooser(method, after, before, seed=seed)
-    kept = {hop.name for hop in after}
+    remaining_hops = {hop.name for hop in after}
     pairs = [(old(flow), new(flow)) for flow in among]
     moved = sum(was != now for was, now in pairs)
-    needlessly = sum(was != now and was in kept for was, now in pairs)
+    needlessly = sum(was != now and was in remaining_hops for was, now in pairs)
     return Move(shares(new, among), moved / len(among), needlessly / len(among))

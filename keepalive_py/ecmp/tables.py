@@ -29,16 +29,16 @@ def changed(table: Resilient, hops: Sequence[str]) -> Resilient:
     quotas = _quotas(table, hops)
     # First each next hop keeps its buckets up to its quota. The freed buckets (None) then go to the next hops
     # that are below their quota.
-    held = dict.fromkeys(hops, 0)
+    bucket_counts = dict.fromkeys(hops, 0)
     after: list[str | None] = []
     for hop in table:
-        keeps = hop in quotas and held[hop] < quotas[hop]
+        keeps = hop in quotas and bucket_counts[hop] < quotas[hop]
         if keeps:
-            held[hop] += 1
+            bucket_counts[hop] += 1
         after.append(hop if keeps else None)
     missing = []
     for hop in hops:
-        missing += [hop] * (quotas[hop] - held[hop])
+        missing += [hop] * (quotas[hop] - bucket_counts[hop])
     replacements = iter(missing)
     return tuple(next(replacements) if hop is None else hop for hop in after)
 

@@ -25,15 +25,22 @@ from keepalive_py.lab.acceptance_network import (
     BACK_LINK,
     CLIENT,
     FAR_CLIENT,
-    HELD,
     LOCAL,
+    NOT_ANNOUNCED,
     PORT,
     SERVERS,
     VIP,
     Reply,
     ask,
 )
-from keepalive_py.lab.acceptance_node import PATIENCE, Node, Subject, Weights, extra_ports, virtual_server
+from keepalive_py.lab.acceptance_node import (
+    SETTLE_TIMEOUT,
+    Node,
+    Subject,
+    Weights,
+    extra_ports,
+    virtual_server,
+)
 from keepalive_py.lab.acceptance_promises import Promises, require
 from keepalive_py.lab.daemons import Daemon
 from keepalive_py.lab.waiting import eventually
@@ -52,7 +59,7 @@ DPVS_TOLERANCE = 20
 TAKEOVER_PAUSE: Final = 0.1  # s between two connections during a takeover, or while the doctor runs
 
 
-class LeftOut(Exception):
+class StepSkipped(Exception):
     """A step does not apply; the text says why."""
 
 
@@ -109,13 +116,13 @@ class Acceptance:
     def open_connections(self) -> Iterator[None]:
         """Keep a connection to each real server open, and fail if one does not survive the block."""
         with contextlib.ExitStack() as stack:
-            held: dict[socket.socket, Reply] = {}
-            while {reply.server for reply in held.values()} != set(SERVERS):
-                require(len(held) < REQUESTS, f"{REQUESTS} connections did not reach every server")
+            first_replies: dict[socket.socket, Reply] = {}
+            while {reply.server for reply in first_replies.values()} != set(SERVERS):
+                require(len(first_replies) < REQUESTS, f"{REQUESTS} connections did not reach every server")
                 connection = stack.enter_context(self.network.connect())
-                held[connection] = ask(connection)
+                first_replies[connection] = ask(connection)
             yield
-            for connection, answer in held.items():
+            for connection, answer in first_replies.items():
                 require(ask(connection) == answer, f"an open connection to {answer.server} has moved")
 
     def problems(self) -> list[str]:
@@ -127,7 +134,9 @@ class Acceptance:
 
     def wait_healthy(self) -> None:
         self.node.wait_announced()
-        eventually(lambda: not self.problems(), within=PATIENCE, what=lambda: f"the end of {self.problems()}")
+        eventually(
+            lambda: not self.problems(), within=SETTLE_TIMEOUT, what=lambda: f"the end of {self.problems()}"
+        )
 
     # ------------------------------------------------------------ the steps
 
@@ -188,7 +197,7 @@ class Acceptance:
 
     def sessions(self) -> str:
         if self.node.dataplane == DPVS:
-            raise LeftOut("the agent of DPVS lists no connections")
+            raise StepSkipped("the agent of DPVS lists no connections")
         with self.network.connect() as connection:
             server = ask(connection).server
             client = f"{CLIENT}:{connection.getsockname()[1]}"
@@ -200,7 +209,7 @@ class Acceptance:
 
     def doctor(self) -> str:
         if self.node.dataplane == DPVS:
-            raise LeftOut("its probes do not pass DPVS")
+            raise StepSkipped("its probes do not pass DPVS")
         with ThreadPoolExecutor(1) as pool:
             doctor = pool.submit(self.node.ctl, "doctor", "--timeout", "10", "--wait", "30")
             while not doctor.done():  # the doctor has to see a client get through
@@ -211,7 +220,7 @@ class Acceptance:
 
     def client_address(self) -> str:
         if not self.subject.modules:
-            raise LeftOut("needs --module")
+            raise StepSkipped("needs --module")
         return "; ".join(self.with_module(*module) for module in self.subject.modules)
 
     def with_module(self, file: str, *parameters: str) -> str:
@@ -247,9 +256,9 @@ class Acceptance:
 
     def restart_dpvs(self) -> str:
         if self.node.dataplane != DPVS:
-            raise LeftOut("only with DPVS")
+            raise StepSkipped("only with DPVS")
         if not self.subject.stop_dpvs:
-            raise LeftOut("needs --stop-dpvs and --start-dpvs")
+            raise StepSkipped("needs --stop-dpvs and --start-dpvs")
         self.node.shell(self.subject.stop_dpvs)
         try:
             self.node.wait_announced(False)
@@ -275,16 +284,18 @@ class Acceptance:
         Otherwise the step uses NAT, for which the servers need a route to the client.
         """
         if self.node.dataplane != IPVS:
-            raise LeftOut("only with IPVS")
+            raise StepSkipped("only with IPVS")
         if not self.subject.keepalived:
-            raise LeftOut("needs --keepalived")
+            raise StepSkipped("needs --keepalived")
         node = self.node
-        method = "FNAT" if self.node.is_patched else "NAT"
+        method = "FNAT" if self.node.has_fullnat_patches else "NAT"
         service = virtual_server(PORT, WEIGHTS, method, "delay_loop 3\nalpha")
-        self.daemon.config.write_text(f"{node.local_addresses(2) if node.is_patched else ''}\n{service}\n")
+        self.daemon.config.write_text(
+            f"{node.local_addresses(2) if node.has_fullnat_patches else ''}\n{service}\n"
+        )
         # keepalived does not run our announcer, so add the addresses by hand. Any interface will do.
-        node.host.add_addresses(HELD, VIP)
-        if node.is_patched:
+        node.host.add_addresses(NOT_ANNOUNCED, VIP)
+        if node.has_fullnat_patches:
             node.host.add_addresses(BACK_LINK, *LOCAL[:2])
         else:
             self.network.servers.route(f"{CLIENT}/32", BACK)
@@ -320,8 +331,8 @@ class Acceptance:
             pid_file = self.node.home / "p.pid"
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int(pid_file.read_text()), signal.SIGTERM)
-            eventually(lambda: not self.node.table(), within=PATIENCE, what="an empty table")
-            eventually(lambda: not pid_file.exists(), within=PATIENCE, what="the end of the daemon")
+            eventually(lambda: not self.node.table(), within=SETTLE_TIMEOUT, what="an empty table")
+            eventually(lambda: not pid_file.exists(), within=SETTLE_TIMEOUT, what="the end of the daemon")
 
 
 class _Keepalived(Daemon):
@@ -348,7 +359,7 @@ def run(subject: Subject, say: Callable[[str], None]) -> bool:
 def _run_step(name: str, step: Callable[[], str], node: Node, say: Callable[[str], None]) -> bool:
     try:
         say(f"passed    {name:<16}{step()}")
-    except LeftOut as reason:
+    except StepSkipped as reason:
         say(f"left out  {name:<16}{reason}")
     except (KeepaliveError, OSError) as error:
         say(f"FAILED    {name:<16}{error or type(error).__name__}")

@@ -48,7 +48,7 @@ BACK_LINK = "accept-back"
 # The announcer's interfaces for addresses that are announced, draining, and not announced.
 ANNOUNCED = "accept-vip"
 DRAINING = "accept-drain"
-HELD = "accept-hold"
+NOT_ANNOUNCED = "accept-hold"
 TIMEOUT: Final = 20.0  # s for a connection
 UDP_TIMEOUT: Final = 1.0  # s for the answer to a datagram
 
@@ -130,7 +130,7 @@ class Network:
         The servers get no route to the client, so only FULLNAT can work.
         """
         # Create the announcer's interfaces as veth pairs. The daemon would need the kernel module dummy.
-        for name in (ANNOUNCED, DRAINING, HELD):
+        for name in (ANNOUNCED, DRAINING, NOT_ANNOUNCED):
             self._connect(name, self.node, f"{name}-e")
         if self._agent is None:
             for name, host, address in ((FRONT_LINK, self.client, FRONT), (BACK_LINK, self.servers, BACK)):

@@ -22,8 +22,8 @@ from keepalive_py.lab.acceptance_network import (
     BACK_LINK,
     DPVS_NETWORK,
     DRAINING,
-    HELD,
     LOCAL,
+    NOT_ANNOUNCED,
     PORT,
     SERVERS,
     VIP,
@@ -35,7 +35,7 @@ from keepalive_py.lab.waiting import LabError, equal, eventually
 from keepalive_py.net import AUTO, DPVS, IPVS, NFTABLES
 from keepalive_py.plan.table import Table
 
-PATIENCE: Final = 120.0  # s for the daemon to follow a change
+SETTLE_TIMEOUT: Final = 120.0  # s for the daemon to follow a change
 COMMAND_LIMIT: Final = 300.0  # s; longer than a takeover waits for the new daemon
 FIRST_EXTRA_PORT: Final = 1001
 CHECK: Final = "TCP_CHECK {\nconnect_timeout 10\n}\n"
@@ -85,10 +85,10 @@ class Node:
         if self.dataplane == AUTO:
             self.dataplane = IPVS if has_ipvs else NFTABLES
         # Only a kernel with the FULLNAT patches has this sysctl.
-        self.is_patched = has_ipvs and read_sysctl(SENDS_TOA) != ""
+        self.has_fullnat_patches = has_ipvs and read_sysctl(SENDS_TOA) != ""
         # These two dataplanes send the client's address by themselves, without `toa { insert }`. They also
         # exist only once on a machine, so the node cannot have a namespace of its own.
-        self.sends_toa = self.is_patched or self.dataplane == DPVS
+        self.sends_toa = self.has_fullnat_patches or self.dataplane == DPVS
         self.network = Network(
             is_isolated=not self.sends_toa, agent=subject.agent, interface=subject.interface
         )
@@ -97,7 +97,7 @@ class Node:
         self.daemon = KeepalivePy(self.host, home, options=("-G", "--strict", *self.own_options))
 
     def __str__(self) -> str:
-        patches = " with the FULLNAT patches" if self.is_patched else ""
+        patches = " with the FULLNAT patches" if self.has_fullnat_patches else ""
         return f"the {self.dataplane} dataplane on Linux {os.uname().release}{patches}"
 
     def configure(self, weights: Weights, *, local: int = 2, services: int = 1, more: str = "") -> None:
@@ -112,7 +112,7 @@ class Node:
             *(virtual_server(port, weights, "FNAT", check="") for port in extra_ports(services)),
             f"bgp_announcer {{\nprefix {VIP_PREFIX}\nannounce_after 0\nhold_down 0",
             f'drain_quiet 0.1\nstate_directory "{self.home}"',
-            f"interface {ANNOUNCED}\ndrain_interface {DRAINING}\nnot_announced_interface {HELD}\n}}",
+            f"interface {ANNOUNCED}\ndrain_interface {DRAINING}\nnot_announced_interface {NOT_ANNOUNCED}\n}}",
         ]
         if agent := self.subject.agent:
             blocks.append(f"dpvs {{\nagent {agent.agent}\ndevice {agent.device}\n{DPVS_NETWORK}\n}}")
@@ -161,7 +161,7 @@ class Node:
             finally:
                 await dataplane.close()
 
-        return self.host.run(read(), limit=PATIENCE)
+        return self.host.run(read(), limit=SETTLE_TIMEOUT)
 
     def weights(self, port: int = PORT) -> dict[str, int]:
         """Return the servers of a service that get new connections."""
@@ -176,14 +176,14 @@ class Node:
 
     def wait_weights(self, weights: Weights) -> None:
         wanted = {server: weight for server, weight in zip(SERVERS, weights, strict=True) if weight}
-        equal(self.weights, wanted, within=PATIENCE, what="the weights in the table")
+        equal(self.weights, wanted, within=SETTLE_TIMEOUT, what="the weights in the table")
 
     def is_announced(self) -> bool:
         return VIP in self.host.addresses(ANNOUNCED)
 
     def wait_announced(self, wanted: bool = True) -> None:
         what = f"{VIP} {'on' if wanted else 'not on'} {ANNOUNCED}"
-        eventually(lambda: self.is_announced() == wanted, within=PATIENCE, what=what)
+        eventually(lambda: self.is_announced() == wanted, within=SETTLE_TIMEOUT, what=what)
 
 
 def extra_ports(services: int) -> range:

@@ -15,13 +15,13 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from keepalive_py.lab.acceptance_network import LOCAL, PORT, SERVERS, UDP_VIP, VIP, VIP6, ask
-from keepalive_py.lab.acceptance_node import PATIENCE, QUICK_CHECKS, Node, Weights, virtual_server
+from keepalive_py.lab.acceptance_node import QUICK_CHECKS, SETTLE_TIMEOUT, Node, Weights, virtual_server
 from keepalive_py.lab.waiting import LabError, equal, eventually
 from keepalive_py.net import DPVS, IPVS, NFTABLES
 
 __all__ = ["Promises", "require"]
 
-OWN_PORT: Final = 81  # of the service that a step adds
+STEP_PORT: Final = 81  # of the service that a step adds
 EVEN: Final = (1, 1, 1)
 PERSISTENT: Final = "persistence_timeout 300"
 SAMPLE: Final = 12  # new connections that show who serves
@@ -34,7 +34,7 @@ def require(condition: object, otherwise: str) -> None:
         raise LabError(otherwise)
 
 
-def answerer(connection: socket.socket) -> str:
+def answering_server(connection: socket.socket) -> str:
     """Return the server of an open connection, or ENDED. Raises TimeoutError if it hangs."""
     try:
         return ask(connection).server
@@ -43,7 +43,7 @@ def answerer(connection: socket.socket) -> str:
 
 
 class Promises:
-    """The steps. Each adds a service of its own on OWN_PORT, which is removed after the step.
+    """The steps. Each adds a service of its own on STEP_PORT, which is removed after the step.
 
     The main service of the acceptance test stays all the time, with these `weights`.
     """
@@ -51,7 +51,7 @@ class Promises:
     def __init__(self, node: Node, weights: Weights) -> None:
         self.node = node
         self.network = node.network
-        self._first_weights = weights
+        self._main_weights = weights
         self._is_dpvs = node.dataplane == DPVS
         self._sockets = contextlib.ExitStack()
 
@@ -86,7 +86,7 @@ class Promises:
 
     def write(self, blocks: str) -> None:
         """Write the configuration with these further blocks, without a reload."""
-        self.node.configure(self._first_weights, local=len(LOCAL), more=blocks)
+        self.node.configure(self._main_weights, local=len(LOCAL), more=blocks)
 
     def reload(self, blocks: str) -> None:
         self.write(blocks)
@@ -94,15 +94,20 @@ class Promises:
 
     def serve(self, settings: str = "", weights: Weights = EVEN) -> None:
         """Reload with the step's own service, which has these settings and weights."""
-        self.reload(virtual_server(OWN_PORT, weights, "FNAT", f"{QUICK_CHECKS}\n{settings}"))
+        self.reload(virtual_server(STEP_PORT, weights, "FNAT", f"{QUICK_CHECKS}\n{settings}"))
 
     def wait_serving(self, servers: Sequence[str]) -> None:
         """Wait until exactly these servers have a weight."""
-        equal(lambda: set(self.node.weights(OWN_PORT)), set(servers), within=PATIENCE, what="those who serve")
+        equal(
+            lambda: set(self.node.weights(STEP_PORT)),
+            set(servers),
+            within=SETTLE_TIMEOUT,
+            what="those who serve",
+        )
 
     def new_connections(self) -> set[str]:
         """Return the servers that answer new connections."""
-        return {self.network.request(OWN_PORT).server for _ in range(SAMPLE)}
+        return {self.network.request(STEP_PORT).server for _ in range(SAMPLE)}
 
     def require_serving(self, servers: Sequence[str]) -> None:
         self.wait_serving(servers)
@@ -115,20 +120,20 @@ class Promises:
         answering = self.new_connections()
         require(len(answering) == 1 and server not in answering, f"the client reaches {sorted(answering)}")
 
-    def hold(self, server: str = "") -> tuple[socket.socket, str]:
+    def open_connection(self, server: str = "") -> tuple[socket.socket, str]:
         """Open a connection that stays open until the end of the step. Return it with its server.
 
         With `server`, open connections until one reaches that server.
         """
         for _ in range(10 * SAMPLE):
-            connection = self._sockets.enter_context(self.network.connect(OWN_PORT))
+            connection = self._sockets.enter_context(self.network.connect(STEP_PORT))
             reached = ask(connection).server
             if server in ("", reached):
                 return connection, reached
         raise LabError(f"no connection reaches {server}")
 
     def require_answer(self, connection: socket.socket, server: str) -> None:
-        actual = answerer(connection)
+        actual = answering_server(connection)
         require(actual == server, f"{actual} answers an open connection, not {server}")
 
     def require_refusal(self, words: Sequence[str], reason: str) -> None:
@@ -149,7 +154,7 @@ class Promises:
         """Apply an override during the block. With `refusal`, DPVS must first refuse it with that text, and
         then accept it with --force.
         """
-        service = f"{address}:{OWN_PORT}"
+        service = f"{address}:{STEP_PORT}"
         if refusal and self._is_dpvs:
             words = [action, server]
             if weight is not None:
@@ -166,7 +171,7 @@ class Promises:
 
     def weight_zero(self) -> str:
         self.serve()
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         if self._is_dpvs:
             self.require_refusal(("weight", server, "40000", "--force"), "weights up to")
         with self.override("weight", server, 0):
@@ -176,50 +181,54 @@ class Promises:
 
     def disable(self) -> str:
         self.serve()
-        connection, server = self.hold(SERVERS[0])
-        bystander, other = self.hold(SERVERS[1])
+        connection, server = self.open_connection(SERVERS[0])
+        bystander, other = self.open_connection(SERVERS[1])
         with self.override("disable", server, refusal="leaves open connections"):
             self.require_serving(_all_but(server))
             wanted = server if self._is_dpvs else ENDED
-            equal(lambda: answerer(connection), wanted, within=PATIENCE, what="who answers")
+            equal(lambda: answering_server(connection), wanted, within=SETTLE_TIMEOUT, what="who answers")
             self.require_answer(bystander, other)
         if self._is_dpvs:
             return "refused; by force no new connections, and an open one goes on"
         return "no new connections; an open one is reset, and that of another server goes on"
 
     def drain_udp(self) -> str:
-        self.reload(virtual_server(OWN_PORT, EVEN, "FNAT", check="", protocol="UDP", address=UDP_VIP))
-        flow = self._sockets.enter_context(self.network.open_flow(OWN_PORT))
-        server = eventually(lambda: _udp_answerer(flow), within=PATIENCE, what="an answer by UDP")
+        self.reload(virtual_server(STEP_PORT, EVEN, "FNAT", check="", protocol="UDP", address=UDP_VIP))
+        flow = self._sockets.enter_context(self.network.open_flow(STEP_PORT))
+        server = eventually(
+            lambda: _answering_udp_server(flow), within=SETTLE_TIMEOUT, what="an answer by UDP"
+        )
         with self.override("drain", server, refusal="leaves flows of UDP", address=UDP_VIP):
             if self._is_dpvs:
                 time.sleep(UDP_WATCH)
                 self.require_answer(flow, server)
                 return "refused; by force a flow stays with its server"
             eventually(
-                lambda: _udp_answerer(flow) in _all_but(server), within=PATIENCE, what="the flow's move"
+                lambda: _answering_udp_server(flow) in _all_but(server),
+                within=SETTLE_TIMEOUT,
+                what="the flow's move",
             )
         return "a flow moves to another server"
 
     def backup(self) -> str:
         primary, backup, _ = SERVERS
-        text = virtual_server(OWN_PORT, (1, 1), "FNAT", QUICK_CHECKS)
+        text = virtual_server(STEP_PORT, (1, 1), "FNAT", QUICK_CHECKS)
         self.reload(text.replace(f"real_server {backup}", f"backup_real_server {backup}"))
         self.require_serving([primary])
         self.network.stop_servers([primary])
         self.require_serving([backup])
-        connection, _ = self.hold()
+        connection, _ = self.open_connection()
         self.network.start_servers([primary])
         self.require_serving([primary])
         self.require_answer(connection, backup)
-        self.node.wait_weights(self._first_weights)
+        self.node.wait_weights(self._main_weights)
         return "serve only while the primary is down; their open connections go on after its return"
 
     # ------------------------------------------------------------ persistence
 
     def persistence(self) -> str:
         self.serve(PERSISTENT)
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         # Favour the other servers, so that only persistence can keep the client where it is.
         self.serve(PERSISTENT, [1 if address == server else 5 for address in SERVERS])
         require(self.new_connections() == {server}, f"the client has left {server}")
@@ -228,7 +237,7 @@ class Promises:
 
     def drain_persistent(self) -> str:
         self.serve(PERSISTENT)
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         with self.override("drain", server, refusal="resets the open connections"):
             self.require_moved(server)
             self.require_answer(connection, ENDED if self._is_dpvs else server)
@@ -238,7 +247,7 @@ class Promises:
 
     def weight_zero_persistent(self) -> str:
         self.serve(PERSISTENT)
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         with self.override("weight", server, 0, refusal="resets the open connections"):
             return self._check_weight_zero(connection, server)
 
@@ -261,14 +270,14 @@ class Promises:
         moving = "global_defs {\nlvs_move_flows\n}\n" if self.node.dataplane == IPVS else ""
         for head, line in (("", ""), (moving, "inhibit_on_failure")):
             self.reload(
-                head + virtual_server(OWN_PORT, EVEN, "FNAT", f"{QUICK_CHECKS}\n{PERSISTENT}\n{line}")
+                head + virtual_server(STEP_PORT, EVEN, "FNAT", f"{QUICK_CHECKS}\n{PERSISTENT}\n{line}")
             )
             self.wait_serving(SERVERS)
-            server = self.network.request(OWN_PORT).server
+            server = self.network.request(STEP_PORT).server
             self.network.stop_servers([server])
             self.require_moved(server)
             self.network.start_servers([server])
-            self.node.wait_weights(self._first_weights)
+            self.node.wait_weights(self._main_weights)
         needs = " and lvs_move_flows" if moving else ""
         return f"the client of a failed server moves, also with inhibit_on_failure{needs}"
 
@@ -276,7 +285,7 @@ class Promises:
 
     def reload_servers(self) -> str:
         self.serve(weights=(1,))
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         for count in (3, 2):
             self.serve(weights=EVEN[:count])
             self.require_serving(SERVERS[:count])
@@ -285,7 +294,7 @@ class Promises:
 
     def reload_settings(self) -> str:
         self.serve(weights=(100, 1, 1))
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         # Plain round robin ignores the weights, so even a small sample now reaches all servers.
         self.serve("lb_algo rr", (100, 1, 1))
         self.require_serving(SERVERS)
@@ -296,9 +305,9 @@ class Promises:
 
     def reload_weight_zero(self) -> str:
         self.serve(PERSISTENT)
-        connection, server = self.hold()
+        connection, server = self.open_connection()
         weights = [int(address != server) for address in SERVERS]
-        self.write(virtual_server(OWN_PORT, weights, "FNAT", f"{QUICK_CHECKS}\n{PERSISTENT}"))
+        self.write(virtual_server(STEP_PORT, weights, "FNAT", f"{QUICK_CHECKS}\n{PERSISTENT}"))
         if self._is_dpvs:
             self.require_refusal(["reload"], "resets the open connections")
             self.require_answer(connection, server)
@@ -308,7 +317,7 @@ class Promises:
         return f"with persistence: {self._check_weight_zero(connection, server)}"
 
     def reload_local_addresses(self) -> str:
-        service = virtual_server(OWN_PORT, EVEN, "FNAT", check="", group="own")
+        service = virtual_server(STEP_PORT, EVEN, "FNAT", check="", group="own")
         self.reload(f"{self.node.local_addresses(2, 'own')}\n{service}")
         self.write(f"{self.node.local_addresses(1, 'own')}\n{service}")
         if self._is_dpvs:
@@ -317,7 +326,7 @@ class Promises:
             self.require_serving(SERVERS)
             return "refused; with --confirm the service goes on"
         self.node.daemon.reload_and_wait()
-        peers = {self.network.request(OWN_PORT).peer for _ in range(SAMPLE)}
+        peers = {self.network.request(STEP_PORT).peer for _ in range(SAMPLE)}
         require(LOCAL[1] not in peers, f"new connections still come from {LOCAL[1]}")
         return "new connections do not use a removed local address"
 
@@ -337,7 +346,7 @@ def _all_but(server: str) -> list[str]:
     return [address for address in SERVERS if address != server]
 
 
-def _udp_answerer(flow: socket.socket) -> str:
+def _answering_udp_server(flow: socket.socket) -> str:
     """Return "" for a datagram that is lost, as the first may be when its flow moves."""
     try:
         return ask(flow).server

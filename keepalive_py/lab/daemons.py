@@ -21,7 +21,9 @@ from urllib.parse import urlencode
 from keepalive_py.lab.namespace import LIMIT, Namespace
 from keepalive_py.lab.waiting import LabError, eventually
 
-STAMP = re.compile(r"^\w{3} \w{3} [ \d]\d \d\d:\d\d:\d\d \d{4}: ")  # at the start of a line on the console
+TIMESTAMP = re.compile(
+    r"^\w{3} \w{3} [ \d]\d \d\d:\d\d:\d\d \d{4}: "
+)  # at the start of a line on the console
 
 
 def installed_program() -> str:
@@ -133,7 +135,7 @@ class Daemon:
     def lines(self) -> list[str]:
         """Return the log lines without their time."""
         text = self.log.read_text(errors="replace")
-        return [STAMP.sub("", line) for line in text.splitlines()]
+        return [TIMESTAMP.sub("", line) for line in text.splitlines()]
 
     def tail(self) -> str:
         return "\n".join(self.lines()[-30:])

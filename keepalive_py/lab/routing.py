@@ -157,7 +157,7 @@ def kill_processes(processes: list[subprocess.Popen[bytes] | None] | list[subpro
 
 
 # A line of `ip -ts monitor`: the time in brackets, and the text.
-STAMP = re.compile(r"^\[([^\]]+)\] (.*)$")
+MONITOR_LINE = re.compile(r"^\[([^\]]+)\] (.*)$")
 
 
 class RouteWatch:
@@ -178,7 +178,7 @@ class RouteWatch:
         """Return time and text of the changes of routes to `address` since a wall-clock time."""
         changes = []
         for line in self.log.read_text().splitlines():
-            match = STAMP.match(line)
+            match = MONITOR_LINE.match(line)
             # The destination is the first word, or the second after "Deleted".
             if match and address in match[2].split()[:2]:
                 changed_at = datetime.datetime.fromisoformat(match[1]).timestamp()

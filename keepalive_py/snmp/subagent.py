@@ -53,7 +53,7 @@ class Subagent:
     Its `Condition` runs `_serve`, and runs it again with a back-off when the session fails. Traps wait while
     a session is being opened, but are dropped if there is no master agent.
 
-    | state | `_session` | `_writer` | a trap is |
+    | state | `_session_id` | `_writer` | a trap is |
     |---|---|---|---|
     | connecting | 0 | None | queued, and sent if this attempt succeeds |
     | backing off | 0 | None | dropped at the next attempt |
@@ -66,11 +66,11 @@ class Subagent:
         self.requests = Requests(subtrees)
         self.master_started_at = 0.0  # monotonic
         self._writer: asyncio.StreamWriter | None = None  # of an open session
-        self._session = 0
-        self._packets = itertools.count(1)
-        self._registering: dict[int, Oid] = {}  # the unanswered registrations, by packet ID
+        self._session_id = 0
+        self._packet_ids = itertools.count(1)
+        self._pending_registrations: dict[int, Oid] = {}  # the unanswered registrations, by packet ID
         self._refused: dict[Oid, int] = {}  # the error of each subtree that the master has refused
-        self._waiting: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)  # traps, until the session is open
+        self._queued_traps: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)  # traps, until the session is open
         self._ended = asyncio.Event()  # the master has ended the session after `close`
         self._condition = Condition()
         remedy = "start snmpd with `master agentx`, or correct `snmp_socket`"
@@ -90,7 +90,7 @@ class Subagent:
     def send_trap(self, trap: Oid, variables: Iterable[Variable]) -> None:
         payload = agentx.encode_variables([Variable(TRAP_OID, Type.OID, trap), *variables])
         if self._writer is None:
-            self._waiting.append(payload)
+            self._queued_traps.append(payload)
         elif self._writer.transport.get_write_buffer_size() < MAX_UNSENT:
             self._send(Pdu.NOTIFY, payload)
         else:
@@ -115,19 +115,21 @@ class Subagent:
     async def _serve(self) -> None:
         """Serve one session. Raises KeepaliveError."""
         if self._condition.problems:  # the last attempt has failed, so drop the traps since then
-            self._waiting.clear()
+            self._queued_traps.clear()
         try:
             await self._connect_and_serve()
         except (OSError, EOFError, ValueError, WireError) as error:
-            if self._session and self._writer is None:  # `close` has cleared the writer: this end is expected
+            if (
+                self._session_id and self._writer is None
+            ):  # `close` has cleared the writer: this end is expected
                 self._ended.set()
                 return
             text = "the connection was closed" if isinstance(error, EOFError) else str(error)
             raise KeepaliveError(text or "no answer") from None
         finally:
             self._writer = None
-            self._session = 0
-            self._registering = {}
+            self._session_id = 0
+            self._pending_registrations = {}
             self._refused = {}
 
     async def _connect_and_serve(self) -> None:
@@ -160,14 +162,14 @@ class Subagent:
         if header.pdu != Pdu.RESPONSE or error:
             raise WireError(f"the session is refused with error {error}")
         self._writer = writer
-        self._session = header.session
+        self._session_id = header.session
         self._condition.clear()
         self.master_started_at = time.monotonic() - uptime / 100  # sysUpTime is in hundredths of a second
         log.info(f"SNMP: connected to the master agent at {self.socket}")
         for subtree in self.requests.subtrees:
             self._register(subtree.root, writer)
-        while self._waiting:
-            self._send(Pdu.NOTIFY, self._waiting.popleft())
+        while self._queued_traps:
+            self._send(Pdu.NOTIFY, self._queued_traps.popleft())
 
     async def _answer(self, header: Header, data: bytes) -> bytes:
         with log.guard("SNMP"):
@@ -177,14 +179,14 @@ class Subagent:
 
     def _register(self, root: Oid, writer: asyncio.StreamWriter) -> None:
         if writer is self._writer:  # a delayed retry may belong to a session that has ended
-            self._registering[self._send(Pdu.REGISTER, agentx.register_payload(root))] = root
+            self._pending_registrations[self._send(Pdu.REGISTER, agentx.register_payload(root))] = root
 
     def _on_response(self, header: Header, data: bytes) -> None:
         """Handle the response to a registration.
 
         A refusal is retried, because the daemon that this one replaces may still have the subtree registered.
         """
-        root = self._registering.pop(header.packet, None)
+        root = self._pending_registrations.pop(header.packet, None)
         if root is None or self._writer is None:
             return
         _, error = Payload(header, data).numbers("IH")
@@ -200,9 +202,9 @@ class Subagent:
         asyncio.get_running_loop().call_later(REGISTER_INTERVAL, self._register, root, self._writer)
 
     def _send(self, pdu: Pdu, payload: bytes) -> int:
-        packet = next(self._packets) & agentx.UINT32
+        packet = next(self._packet_ids) & agentx.UINT32
         if self._writer is not None and not self._writer.is_closing():
-            self._writer.write(agentx.encode(Header(pdu, session=self._session, packet=packet), payload))
+            self._writer.write(agentx.encode(Header(pdu, session=self._session_id, packet=packet), payload))
         return packet
 
 

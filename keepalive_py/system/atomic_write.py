@@ -67,14 +67,14 @@ class ForeignFile(PermissionError):
 class Location(NamedTuple):
     """A name in an open directory.
 
-    `shared`: other users can write to the directory. `magic`: the name is a link in /proc, such as
+    `is_shared`: other users can write to the directory. `is_proc_link`: the name is a link in /proc, such as
     /proc/self/fd/2, which only the kernel can follow.
     """
 
     directory: int
     name: str
-    shared: bool
-    magic: bool
+    is_shared: bool
+    is_proc_link: bool
 
 
 def open_for_writing(path: str, flags: int = 0, mode: int = PRIVATE_MODE) -> int:
@@ -86,16 +86,16 @@ def open_for_writing(path: str, flags: int = 0, mode: int = PRIVATE_MODE) -> int
         flags |= os.O_WRONLY
     open_flags = (flags & ~os.O_TRUNC) | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     with _locate(path, follow=not flags & os.O_NOFOLLOW) as location:
-        if not location.magic:
+        if not location.is_proc_link:
             open_flags |= os.O_NOFOLLOW
         try:
             descriptor = os.open(location.name, open_flags, mode, dir_fd=location.directory)
         except OSError as error:
-            if location.shared and error.errno in FOREIGN_FILE_ERRORS:
+            if location.is_shared and error.errno in FOREIGN_FILE_ERRORS:
                 raise ForeignFile(path, f"{error.strerror}, {SHARED}") from None
             raise
         try:
-            if location.shared:
+            if location.is_shared:
                 _refuse_foreign(path, os.fstat(descriptor))
             if flags & os.O_TRUNC:  # only after the checks
                 os.ftruncate(descriptor, 0)
@@ -281,8 +281,8 @@ def _locate(path: str, follow: bool = False) -> Iterator[Location]:
     sys.audit(AUDIT_EVENT, path)
     directory = -1
     try:
-        directory, name, magic = _walk(path, follow)
-        yield Location(directory, name, others_can_write(os.fstat(directory)), magic)
+        directory, name, is_proc_link = _resolve(path, follow)
+        yield Location(directory, name, others_can_write(os.fstat(directory)), is_proc_link)
     except OSError as error:
         if isinstance(error, ForeignFile):
             raise
@@ -292,10 +292,10 @@ def _locate(path: str, follow: bool = False) -> Iterator[Location]:
             os.close(directory)
 
 
-def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
+def _resolve(path: str, follow: bool) -> tuple[int, str, bool]:
     """Resolve a path name by name, and refuse symbolic links that another user could have placed.
 
-    Return the descriptor of the last directory, the name in it, and whether that name is `magic` (see
+    Return the descriptor of the last directory, the name in it, and whether that name is `is_proc_link` (see
     Location).
     """
     if not IS_LINUX:  # only Linux can open a link itself (O_PATH); elsewhere links are followed unchecked
@@ -303,7 +303,7 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
         return os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY), name, False
     names = _names(path)
     directory = os.open("/" if path.startswith("/") else ".", PATH_FLAGS | os.O_DIRECTORY)
-    links = 0
+    link_count = 0
     try:
         # `names` is the stack of the names still to resolve, and `directory` the directory reached so far.
         # The last name is inspected only if a link there has to be followed.
@@ -323,8 +323,8 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
                 # The text of a link in /proc need not be a path.
                 if is_last and _is_in_proc(directory):
                     return directory, names[0], True
-                links += 1
-                if links > MAX_LINKS:
+                link_count += 1
+                if link_count > MAX_LINKS:
                     raise OSError(errno.ELOOP, os.strerror(errno.ELOOP))
                 if others_can_write(os.fstat(directory)) and status.st_uid not in _trusted_users():
                     raise ForeignFile(path, f"behind a symbolic link of another user ({names[-1]})")

@@ -74,8 +74,10 @@ class Condition:
         self.problems: list[Problem] = []
         self._registry = registry.current()
         self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}  # for `lasts`, by kind and location
-        self._actions: dict[str, Callable[[], None]] = {}  # the failed actions of `do`, by `Problem.where`
-        self._pause = 0.0  # the last pause of the back-off
+        self._failed_actions: dict[
+            str, Callable[[], None]
+        ] = {}  # the failed actions of `do`, by `Problem.where`
+        self._back_off_delay = 0.0  # the last pause of the back-off
         self._retry: asyncio.TimerHandle | None = None
         # For `keep` and `start`: the task that repeats the attempt, the event that `wake` sets, and the
         # problem that stands for an exception of the last attempt.
@@ -91,7 +93,7 @@ class Condition:
         after = list(problems)
         known_causes = {_cause(problem) for problem in before}
         remaining_kinds = {problem.kind for problem in after}
-        self._hold(after)
+        self._publish(after)
         for problem in merged(new for new in after if _cause(new) not in known_causes):
             log.condition(problem.kind, _line(problem))
         _log_ends(old for old in before if old.kind not in remaining_kinds)
@@ -107,7 +109,7 @@ class Condition:
         is_new = all(_cause(present) != _cause(problem) for present in self.problems)
         by_key = {(present.kind, present.where): present for present in self.problems}
         by_key[key] = problem
-        self._hold(by_key.values())
+        self._publish(by_key.values())
         if is_new:
             log.condition(problem.kind, text or _line(problem), **fields)
         if key in self._expiries:
@@ -124,14 +126,14 @@ class Condition:
             if where in (None, problem.where) and kind in (None, problem.kind)
         ]
         if ended:
-            self._hold(problem for problem in self.problems if problem not in ended)
+            self._publish(problem for problem in self.problems if problem not in ended)
             _log_ends(ended)
 
     def retain(self, locations: Iterable[str]) -> None:
         """Forget the problems whose `where` is not one of these, because it is no longer configured."""
         if self.problems:
-            kept = frozenset(locations)
-            self._hold(problem for problem in self.problems if problem.where in kept)
+            configured = frozenset(locations)
+            self._publish(problem for problem in self.problems if problem.where in configured)
 
     def retry(self, attempt: Callable[[], object]) -> None:
         """Call `attempt` after the back-off, unless the problems have ended by then."""
@@ -145,29 +147,29 @@ class Condition:
                 self.retry(attempt)
 
         if self._retry is None and self.problems:
-            self._pause = next_pause(self._pause)
-            self._retry = asyncio.get_running_loop().call_later(self._pause, run)
+            self._back_off_delay = next_pause(self._back_off_delay)
+            self._retry = asyncio.get_running_loop().call_later(self._back_off_delay, run)
 
     async def back_off(self) -> None:
         """Wait before the next attempt. This is for an owner that has a retry loop of its own."""
-        self._pause = next_pause(self._pause)
-        await asyncio.sleep(self._pause)
+        self._back_off_delay = next_pause(self._back_off_delay)
+        await asyncio.sleep(self._back_off_delay)
 
     def forget(self) -> None:
         """Drop the problems and the `retry`, because the job is no longer configured."""
-        self._hold(())
+        self._publish(())
 
-    def _hold(self, problems: Iterable[Problem]) -> None:
+    def _publish(self, problems: Iterable[Problem]) -> None:
         """Replace the problems. If none is left, cancel the timers and reset the back-off."""
         self.problems = list(problems)
         self._registry.hold(self, self.problems)
         if not self.problems:
             for timer in filter(None, (self._retry, *self._expiries.values())):
                 timer.cancel()
-            self._pause = 0.0
+            self._back_off_delay = 0.0
             self._retry = None
             self._expiries = {}
-            self._actions = {}
+            self._failed_actions = {}
 
     # ------------------------------------------------------------ the condition makes the attempts
 
@@ -184,14 +186,14 @@ class Condition:
                 log.traceback_of(failure.kind, error)
             reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
             self.report(replace(failure, evidence=reason), text and f"{text}: {reason}")
-            self._actions[failure.where] = lambda: self.do(action, failure, text)
-            self.retry(self._do_again)
+            self._failed_actions[failure.where] = lambda: self.do(action, failure, text)
+            self.retry(self._retry_failed_actions)
         else:
             self.clear(failure.where)
 
-    def _do_again(self) -> None:
-        actions = self._actions
-        self._actions = {}
+    def _retry_failed_actions(self) -> None:
+        actions = self._failed_actions
+        self._failed_actions = {}
         for problem in self.problems:
             if problem.where in actions:
                 actions[problem.where]()
@@ -243,7 +245,7 @@ class Condition:
         while True:
             delay = every() if callable(every) else every
             if self.problems and (self._failure is not None or delay is None):
-                delay = self._pause = next_pause(self._pause)
+                delay = self._back_off_delay = next_pause(self._back_off_delay)
             # With `every` 0 the attempt does its own waiting. Just yield then: `asyncio.timeout` would cost
             # three iterations of the event loop.
             if delay == 0:
@@ -279,7 +281,7 @@ class Condition:
         task = self._task
         self._task = None
         self._woken = None
-        self._pause = 0.0
+        self._back_off_delay = 0.0
         if task is not None:
             await cancel_and_wait([task])
 

@@ -60,7 +60,7 @@ BRIEF_WAIT: Final = 0.5  # s of waiting in the event loop, or before an action t
 MOMENT: Final = 0.02  # s of waiting for a status file, and in the event loop while any path is slow
 STEP: Final = 0.1  # s that the watchdog adds to the age of each running job at a time
 # A job begins with this age, because the watchdog's next step may come at once and must not count.
-NEW: Final = -STEP
+INITIAL_AGE: Final = -STEP
 # On a busy host, starting a thread makes the caller wait for the scheduler. So the threads that are needed
 # most often *linger*: they wait for these seconds for another job. Other threads end at once, because a
 # thread keeps the namespaces that it was started in, and would pass outdated ones on to a child process.
@@ -87,7 +87,7 @@ class Job(Generic[T]):
         self.path = path
         self.work = work
         self.context = contextvars.copy_context()
-        self.age = NEW  # s for which it has been running on `path`, at least
+        self.age = INITIAL_AGE  # s for which it has been running on `path`, at least
         self.error: BaseException | None = None
         self._queue = queue
         self._value: T | None = None
@@ -123,7 +123,7 @@ class Job(Generic[T]):
         threads. The wait also ends when the running job of this path is older than the limit, or than
         STALL_TIME. So only the first caller loses time to a stalled disk, and later callers return at once.
         """
-        limit = _usual_wait() if seconds is None else seconds
+        limit = _default_wait() if seconds is None else seconds
         waited = 0.0
         while waited < limit and self._queue.age < min(limit, STALL_TIME):
             step = min(STEP, limit - waited)
@@ -230,7 +230,7 @@ class _Watchdog:
         try:
             while self._has_work():
                 time.sleep(STEP)
-                self._look()
+                self._tick()
         except BaseException:  # such as MemoryError; the next job starts another thread
             self._is_running = False
             raise
@@ -243,7 +243,7 @@ class _Watchdog:
     def _is_needed(self) -> bool:
         return bool(self._conditions) or any(queue.running or queue.waiting for queue in _queues.values())
 
-    def _look(self) -> None:
+    def _tick(self) -> None:
         """Age the running jobs by one step, and begin or end the problems of stalled paths."""
         for job in _running_jobs():
             if job.path:
@@ -355,12 +355,12 @@ def using(path: str) -> Iterator[None]:
         raise _fail_outer_job(path)
     outer_path = job.path
     job.path = path
-    job.age = NEW
+    job.age = INITIAL_AGE
     try:
         yield
     finally:
         job.path = outer_path
-        job.age = NEW
+        job.age = INITIAL_AGE
 
 
 def touch(*paths: str | None) -> None:
@@ -397,7 +397,7 @@ def is_in_event_loop() -> bool:
     return True
 
 
-def _usual_wait() -> float:
+def _default_wait() -> float:
     if not is_in_event_loop():
         return STALL_TIME
     # The paths of one disk stall together. Once one is slow, wait only a MOMENT for any other, so that the

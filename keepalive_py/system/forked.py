@@ -75,7 +75,7 @@ def prepare(module: str, name: str, enter: Callable[[str], None], *, has_stderr:
         with theirs:
             pid = os.fork()
             if pid == 0:
-                _run(theirs, module, name, enter, has_stderr)
+                _run_child(theirs, module, name, enter, has_stderr)
         _waiting[module] = WaitingChild(Forked(pid), ours)
 
 
@@ -122,7 +122,7 @@ def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket
     return process, connection
 
 
-def _run(
+def _run_child(
     connection: socket.socket, module: str, name: str, enter: Callable[[str], None], has_stderr: bool
 ) -> NoReturn:
     """Run the child, in the state that `subprocesses.start_python` would give it. This never returns."""
@@ -139,7 +139,7 @@ def _run(
             identity.set_command_line(words or [name])
         _drop_inherited_descriptors(connection, has_stderr)
         reset_signals(keep=upgrade.IGNORED_SIGNALS)
-        if not _follow_settings(connection, enter):
+        if not _apply_settings(connection, enter):
             os._exit(0)
         main = importlib.import_module(module).main
         channel = _receive_descriptors(connection)
@@ -166,7 +166,7 @@ def _drop_inherited_descriptors(connection: socket.socket, has_stderr: bool) -> 
                 os.close(number)
 
 
-def _follow_settings(connection: socket.socket, enter: Callable[[str], None]) -> bool:
+def _apply_settings(connection: socket.socket, enter: Callable[[str], None]) -> bool:
     """Receive and apply what `confirm` sends. Return False if the main process has ended."""
     content = connection.recv(SETTINGS.size, socket.MSG_WAITALL)
     if not content:

@@ -36,7 +36,7 @@ from keepalive_py.system import registry
 
 # The codes of two diagnostics of the configuration that `log_diagnostics` treats specially.
 SECURITY_CODE = "script-security"
-OWN_CODE = "own-keyword"
+EXTENSION_CODE = "own-keyword"
 
 NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 REPEAT_INTERVAL: Final = 60.0  # s after which the same problem is logged again
@@ -141,18 +141,18 @@ def frequent_condition(problem: str, text: str, /, **fields: object) -> None:
 def log_diagnostics(diagnostics: Iterable[Diagnostic]) -> None:
     """Log each problem of a configuration in one line, as keepalived does. Keywords that keepalived does not
     have share one line; `-t` lists them all."""
-    own: list[Diagnostic] = []
+    extensions: list[Diagnostic] = []
     for diagnostic in diagnostics:
-        if diagnostic.code == OWN_CODE:
-            own.append(diagnostic)
+        if diagnostic.code == EXTENSION_CODE:
+            extensions.append(diagnostic)
         elif diagnostic.code != SECURITY_CODE:  # logged by notify.script_check, with more details
             line = diagnostic_line(diagnostic)
             # An error is logged as one only if a setting is ignored because of it (`is_loss`).
             severity = min(diagnostic.severity, Severity.ERROR if diagnostic.is_loss else Severity.WARNING)
             getattr(logger, LEVELS[severity])(line, kind="diagnostic", code=diagnostic.code)
-    if own:
-        more = f", nor {len(own) - 1} other words of this configuration" if len(own) > 1 else ""
-        logger.info(diagnostic_line(own[0]) + more, kind="diagnostic", code=OWN_CODE)
+    if extensions:
+        more = f", nor {len(extensions) - 1} other words of this configuration" if len(extensions) > 1 else ""
+        logger.info(diagnostic_line(extensions[0]) + more, kind="diagnostic", code=EXTENSION_CODE)
 
 
 def diagnostic_line(diagnostic: Diagnostic) -> str:

@@ -65,14 +65,14 @@ class NonBlockingWriter:
     """The base class of writers to a descriptor that may be slow or closed.
 
     `waiting` is the backlog, `lost` counts the dropped lines until a notice about them is written, and
-    `watched` is the descriptor that the event loop watches for us, or -1. A subclass implements `send`,
-    `fileno` and `lost_lines_notice`.
+    `polled_descriptor` is the descriptor that the event loop watches for us, or -1. A subclass implements
+    `send`, `fileno` and `lost_lines_notice`.
     """
 
     def __init__(self) -> None:
         self.waiting: collections.deque[bytes] = collections.deque()
         self.lost = 0
-        self.watched = -1
+        self.polled_descriptor = -1
 
     def put(self, data: bytes) -> None:
         if len(self.waiting) >= MAX_BACKLOG:
@@ -109,11 +109,11 @@ class NonBlockingWriter:
         self.unwatch()
         deadline = time.monotonic() + CLOSE_TIMEOUT
         while self.waiting:
-            left = deadline - time.monotonic()
-            if left <= 0:
+            remaining = deadline - time.monotonic()
+            if remaining <= 0:
                 break
             with contextlib.suppress(OSError):
-                select.select([], [self.fileno()], [], left)
+                select.select([], [self.fileno()], [], remaining)
             self.drain()
         self.unwatch()
 
@@ -122,14 +122,14 @@ class NonBlockingWriter:
         with contextlib.suppress(RuntimeError, PermissionError):
             loop = asyncio.get_running_loop()
             self.unwatch()
-            self.watched = self.fileno()
-            loop.add_writer(self.watched, self.drain)
+            self.polled_descriptor = self.fileno()
+            loop.add_writer(self.polled_descriptor, self.drain)
 
     def unwatch(self) -> None:
-        if self.watched >= 0:
+        if self.polled_descriptor >= 0:
             with contextlib.suppress(RuntimeError):
-                asyncio.get_running_loop().remove_writer(self.watched)
-            self.watched = -1
+                asyncio.get_running_loop().remove_writer(self.polled_descriptor)
+            self.polled_descriptor = -1
 
     def send(self, data: bytes) -> bytes:
         """Send data and return the rest. Raises BlockingIOError if it must be repeated, another OSError if
@@ -154,20 +154,20 @@ class FileWriter:
         self._open_file = open_file
         self.path = path
         self.descriptor = descriptor
-        self._waiting: list[bytes] = []
+        self._backlog: list[bytes] = []
         self._lost = 0
-        self._is_line_open = False  # the file ends with a part of a line
+        self._ends_in_partial_line = False
         self._is_closed = False
         self._retry: threading.Timer | None = None
-        self._wait_left = 0.0  # what is left of LOOP_WAIT in the present second
-        self._wait_renewed_at = -math.inf
+        self._wait_budget = 0.0  # what is left of LOOP_WAIT in the present second
+        self._budget_renewed_at = -math.inf
         self._lock = threading.RLock()
         self._condition = Condition()
 
     def put(self, data: bytes) -> None:
         with self._lock:
-            if len(self._waiting) < MAX_BACKLOG:
-                self._waiting.append(data)
+            if len(self._backlog) < MAX_BACKLOG:
+                self._backlog.append(data)
             else:
                 self._lost += 1
         job = disk.start(self.path, self._write_backlog, key=self, lingers=True)
@@ -184,17 +184,17 @@ class FileWriter:
         A script that sees the next effect then finds the line, and a crash does not lose it.
         """
         began = time.monotonic()
-        if began - self._wait_renewed_at >= 1.0:
-            self._wait_renewed_at = began
-            self._wait_left = LOOP_WAIT
-        if self._wait_left > 0:
-            job.wait(self._wait_left)
-            self._wait_left -= time.monotonic() - began
+        if began - self._budget_renewed_at >= 1.0:
+            self._budget_renewed_at = began
+            self._wait_budget = LOOP_WAIT
+        if self._wait_budget > 0:
+            job.wait(self._wait_budget)
+            self._wait_budget -= time.monotonic() - began
 
     def _write_backlog(self) -> None:
         with self._lock:
-            lines = self._waiting
-            self._waiting = []
+            lines = self._backlog
+            self._backlog = []
             lost = self._lost
             self._lost = 0
         if not lines and not lost:
@@ -239,14 +239,14 @@ class FileWriter:
         content = b"".join(lines)
         written = 0
         try:
-            if self._is_line_open:
+            if self._ends_in_partial_line:
                 os.write(self.descriptor, b"\n")
             while written < len(content):
                 written += os.write(self.descriptor, content[written:])
         finally:
             del lines[: content.count(b"\n", 0, written)]
             if written:
-                self._is_line_open = not content.endswith(b"\n", 0, written)
+                self._ends_in_partial_line = not content.endswith(b"\n", 0, written)
 
     def close(self) -> None:
         self._is_closed = True
@@ -264,11 +264,11 @@ class Stream(NonBlockingWriter):
     def __init__(self, descriptor: int) -> None:
         super().__init__()
         mode = os.fstat(descriptor).st_mode
-        self.socket = stat.S_ISSOCK(mode)
-        self.descriptor = descriptor if self.socket else reopen_nonblocking(descriptor, mode)
+        self.is_socket = stat.S_ISSOCK(mode)
+        self.descriptor = descriptor if self.is_socket else reopen_nonblocking(descriptor, mode)
 
     def send(self, data: bytes) -> bytes:
-        if not self.socket:
+        if not self.is_socket:
             return data[os.write(self.descriptor, data) :]
         with socket.socket(fileno=os.dup(self.descriptor)) as channel:
             return data[channel.send(data, socket.MSG_DONTWAIT) :]

@@ -64,9 +64,9 @@ OUTPUTS = LogRouter()
 
 def configure(options: Options, ident: str, stderr: int = 2) -> None:
     """Set the log outputs of the command line. Raises OSError if a log file cannot be opened."""
-    own = [partial(add_socket_option, options.control)] if options.checks_only else []
+    extra_processors = [partial(add_socket_option, options.control)] if options.checks_only else []
     structlog.configure(
-        processors=[*own, *processors_for(options.log_format)],
+        processors=[*extra_processors, *processors_for(options.log_format)],
         wrapper_class=structlog.make_filtering_bound_logger(DEBUG if options.log_detail else INFO),
         logger_factory=lambda *_: OUTPUTS,
     )

@@ -38,8 +38,8 @@ class Budget:
             for other, (share, expires_at) in list(self._uses.items())
             if other is not job and expires_at > now
         }
-        left = self.share - sum(share for share, _ in self._uses.values())
-        return max(left, self.share / (len(self._uses) + 1))
+        unused = self.share - sum(share for share, _ in self._uses.values())
+        return max(unused, self.share / (len(self._uses) + 1))
 
     def note(self, job: Pace, cost: float, pause: float) -> None:
         """Record the share that a job uses. The record expires if the job misses a run: it may have ended."""
@@ -94,35 +94,35 @@ class BusyPeriod:
     """
 
     def __init__(self) -> None:
-        self._ends = -math.inf  # the end of the busy period
-        self._period_ends = -math.inf  # the end of the present BUSY_WINDOW
-        self._used = 0.0  # the busy seconds in that window
+        self._busy_until = -math.inf
+        self._window_ends_at = -math.inf
+        self._busy_in_window = 0.0  # s
 
     @property
     def is_on(self) -> bool:
-        return time.monotonic() < self._ends
+        return time.monotonic() < self._busy_until
 
     def prolong(self) -> None:
         """Begin the busy period or extend it to BUSY_TIME from now, unless MAX_BUSY_TIME is used up."""
         now = time.monotonic()
-        if now >= self._period_ends:
-            self._period_ends = now + BUSY_WINDOW
-            self._used = 0.0
-        if self._used < MAX_BUSY_TIME:
-            self._used += now + BUSY_TIME - max(now, self._ends)
-            self._ends = now + BUSY_TIME
+        if now >= self._window_ends_at:
+            self._window_ends_at = now + BUSY_WINDOW
+            self._busy_in_window = 0.0
+        if self._busy_in_window < MAX_BUSY_TIME:
+            self._busy_in_window += now + BUSY_TIME - max(now, self._busy_until)
+            self._busy_until = now + BUSY_TIME
 
 
 class ProcessorClock:
     """A clock of the processor time of this process, which does not count what runs within `stopped`."""
 
     def __init__(self) -> None:
-        self._left_out = 0.0
+        self._excluded_time = 0.0
         self._stopped_at: float | None = None
 
     def read(self) -> float:
         now = time.process_time() if self._stopped_at is None else self._stopped_at
-        return now - self._left_out
+        return now - self._excluded_time
 
     @contextlib.contextmanager
     def stopped(self) -> Iterator[None]:
@@ -130,5 +130,5 @@ class ProcessorClock:
         try:
             yield
         finally:
-            self._left_out += time.process_time() - began
+            self._excluded_time += time.process_time() - began
             self._stopped_at = None

@@ -45,18 +45,18 @@ class ProblemRegistry:
         self.on_change: Callable[[], object] = lambda: None
         self.busy_period = BusyPeriod()
         self.overload = Overload()
-        self._held: dict[object, tuple[Problem, ...]] = {}
+        self._by_owner: dict[object, tuple[Problem, ...]] = {}
         self._errors: dict[str, tuple[str, float]] = {}  # recent exceptions by location: evidence and expiry
 
     def hold(self, owner: object, problems: Iterable[Problem]) -> None:
         """Replace the problems of `owner`."""
-        held = tuple(problems)
-        if held == self._held.get(owner, ()):
+        new = tuple(problems)
+        if new == self._by_owner.get(owner, ()):
             return
-        if held:
-            self._held[owner] = held
+        if new:
+            self._by_owner[owner] = new
         else:
-            self._held.pop(owner, None)
+            self._by_owner.pop(owner, None)
         self.on_change()
 
     def note_error(self, where: str, evidence: str) -> None:
@@ -67,10 +67,10 @@ class ProblemRegistry:
         self._errors[where] = evidence, time.monotonic() + ERROR_TIME
 
     def owners(self) -> list[object]:
-        return list(self._held)
+        return list(self._by_owner)
 
     def held(self) -> list[Problem]:
-        return [problem for problems in list(self._held.values()) for problem in problems]
+        return [problem for problems in list(self._by_owner.values()) for problem in problems]
 
     def problems(self) -> list[Problem]:
         """Return the problems of all owners, and one for each recent exception."""
@@ -83,7 +83,7 @@ class ProblemRegistry:
         ]
 
     def forget_all(self) -> None:
-        self._held.clear()
+        self._by_owner.clear()
         self._errors.clear()
         self.busy_period = BusyPeriod()
 

@@ -55,7 +55,7 @@ real_server {address} {port} {{
     }}
 }}
 """
-WHOLE_TEXT: Final = re.compile(rb"(real_server [\w.:]+ \d+ \{\s+weight \d+\s+TCP_CHECK \{\s+\}\s+\}\n)+")
+INTACT_TEXT: Final = re.compile(rb"(real_server [\w.:]+ \d+ \{\s+weight \d+\s+TCP_CHECK \{\s+\}\s+\}\n)+")
 
 
 def read_registered(state: StateDirectory) -> Pools:
@@ -71,13 +71,13 @@ def read_pools(state: StateDirectory) -> PoolTexts:
     saved = state.load(FILE, lambda value: _by_pool(_parse(value)))
     # For an intact file `load` returns the `Pools`. For a damaged file it returns the plain list of the valid
     # entries, or None.
-    is_whole = isinstance(saved, Pools)
+    is_intact = isinstance(saved, Pools)
     registered = saved if isinstance(saved, Pools) else _by_pool(cast(Entries, saved or ()))
     files = {pool: format_pool(servers) for pool, servers in registered.items()}
     for name in fnmatch.filter(state.names(INCLUDED), "*.conf"):
         pool = name.removesuffix(".conf")
-        text = EMPTY_POOL if is_whole else state.read(f"{INCLUDED}/{name}")
-        if text is not None and WHOLE_TEXT.fullmatch(text):
+        text = EMPTY_POOL if is_intact else state.read(f"{INCLUDED}/{name}")
+        if text is not None and INTACT_TEXT.fullmatch(text):
             files[pool] = text
         elif text is not None:
             files.setdefault(pool, EMPTY_POOL)

@@ -74,7 +74,7 @@ class StateDirectory:
 
     def load(self, file: Format, parse: Callable[[Json], T]) -> T | None:
         """Return what can be read of a file, or None. A damaged or newer one is kept and reported."""
-        return self._ask(partial(self._load, file, parse))
+        return self._run_read(partial(self._load, file, parse))
 
     def start_load(self, file: Format, parse: Callable[[Json], T]) -> disk.Job[T | None]:
         """Like `load`, for a caller that needs the content even if it comes late."""
@@ -102,7 +102,7 @@ class StateDirectory:
         """Replace a file, and return whether it is on the disk. Only the daemon's user can read it."""
         if not self.path:
             return False
-        return self._change(name, partial(self._write, name, content))
+        return self._run_change(name, partial(self._write, name, content))
 
     def _write(self, name: str, content: bytes) -> bool:
         file = self._file(name)
@@ -134,7 +134,7 @@ class StateDirectory:
             self._write(name, content)
 
     def read(self, name: str) -> bytes | None:
-        return self._ask(partial(self._read, name))
+        return self._run_read(partial(self._read, name))
 
     def _read(self, name: str) -> bytes | None:
         try:
@@ -151,14 +151,14 @@ class StateDirectory:
         writes."""
         path = self._file(directory) if directory else self.path
         try:
-            names = self._ask(partial(os.listdir, path)) or []
+            names = self._run_read(partial(os.listdir, path)) or []
         except OSError:
             return []
         return sorted(name for name in names if not name.startswith("."))
 
     def remove(self, name: str) -> None:
         if self.path:
-            self._change(name, partial(self._remove, name))
+            self._run_change(name, partial(self._remove, name))
 
     def _remove(self, name: str) -> bool:
         self.unsaved.pop(name, None)
@@ -167,12 +167,12 @@ class StateDirectory:
             os.unlink(self._file(name))
         return True
 
-    def _change(self, name: str, change: Callable[[], bool]) -> bool:
+    def _run_change(self, name: str, change: Callable[[], bool]) -> bool:
         """Run a write or a removal as a job of `disk`. Return False if it fails, or does not end in time."""
         job = disk.start(self.path, change, key=self._file(name))
         return job.wait() and job.result()
 
-    def _ask(self, read: Callable[[], T]) -> T | None:
+    def _run_read(self, read: Callable[[], T]) -> T | None:
         """Run a read as a job of `disk`. Return None if the disk stalls."""
         if not self.path:
             return None

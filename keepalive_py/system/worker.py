@@ -396,17 +396,17 @@ def _pass_on_problems(channel: Channel) -> None:
     """Send the worker's problems to the main process: one message for all changes of a loop iteration."""
     loop = asyncio.get_running_loop()
     problems = registry.current()
-    is_due = False
+    is_scheduled = False
 
     def send() -> None:
-        nonlocal is_due
-        is_due = False
+        nonlocal is_scheduled
+        is_scheduled = False
         channel.send(HeldProblems(tuple(problems.held())))
 
     def on_change() -> None:
-        nonlocal is_due
-        if not is_due and not loop.is_closed():
-            is_due = True
+        nonlocal is_scheduled
+        if not is_scheduled and not loop.is_closed():
+            is_scheduled = True
             loop.call_soon_threadsafe(send)
 
     problems.forget_all()  # a forked worker has those of the main process

@@ -39,18 +39,18 @@ class Reading:
     """The result of one reading of a file, which a thread of `disk` passes to the event loop."""
 
     entries: frozenset[DirectoryEntry]
-    mounted: frozenset[DirectoryEntry] = frozenset()
+    mount_entries: frozenset[DirectoryEntry] = frozenset()
     watches: dict[str, int] = field(default_factory=dict)  # new ones, by directory
-    not_created: str = ""  # why `init_file` has failed
+    creation_error: str = ""  # why `init_file` has failed
     content: bytes | None = None  # None: unknown
-    mistake: str = ""  # why the content is no number
-    without_events: str = ""  # why the file has to be polled
+    content_error: str = ""  # why the content is no number
+    poll_reason: str = ""  # why the file has to be polled
 
 
 def read_and_watch(
     file: TrackFile,
     creation: Creation,
-    mounted: frozenset[DirectoryEntry] | None,
+    mount_entries: frozenset[DirectoryEntry] | None,
     mounts: str,
     watcher: Inotify | OSError,
     watched_directories: Collection[str],
@@ -61,18 +61,18 @@ def read_and_watch(
     """
     reading = Reading(frozenset())
     if creation is not Creation.DONE:
-        reading.not_created = _create(file, overwrite=creation is Creation.OVERWRITE)
-    if mounted is None:
+        reading.creation_error = _create(file, overwrite=creation is Creation.OVERWRITE)
+    if mount_entries is None:
         kind, is_mounted = _file_system(file.path, mounts)
         if is_mounted:
-            reading.mounted = frozenset({(os.path.realpath(file.path), "")})
+            reading.mount_entries = frozenset({(os.path.realpath(file.path), "")})
         if kind in PSEUDO_FILE_SYSTEMS:
-            reading.without_events = f"{file.path} is on {kind}, which reports no changes"
+            reading.poll_reason = f"{file.path} is on {kind}, which reports no changes"
     else:
-        reading.mounted = mounted
+        reading.mount_entries = mount_entries
     # The path may change before its watches exist, so resolve it until two results agree.
     for _ in range(MAX_LOOKUPS):
-        entries = path_entries(file.path) | reading.mounted
+        entries = path_entries(file.path) | reading.mount_entries
         if entries == reading.entries:
             break
         reading.entries = entries
@@ -81,15 +81,13 @@ def read_and_watch(
             _watch_directory(watcher, directory, reading)
     try:
         reading.content = _read_start(file.path)
-        reading.mistake = misreading(reading.content)
+        reading.content_error = misreading(reading.content)
     except OSError as error:
         if error.errno in NO_RESOURCES:  # that says nothing about the file
-            reading.without_events = (
-                reading.without_events or f"{file.path} cannot be read now: {error.strerror}"
-            )
+            reading.poll_reason = reading.poll_reason or f"{file.path} cannot be read now: {error.strerror}"
         else:
             reading.content = b""
-            reading.mistake = reading.not_created or _why_unread(file, error)
+            reading.content_error = reading.creation_error or _why_unread(file, error)
     return reading
 
 
@@ -99,8 +97,8 @@ def _watch_directory(watcher: Inotify | OSError, directory: str, reading: Readin
             raise watcher
         reading.watches[directory] = watcher.add(directory)
     except OSError as error:
-        if error.errno not in (errno.ENOENT, errno.ENOTDIR) and not reading.without_events:
-            reading.without_events = f"{directory} cannot be watched: {os.strerror(error.errno or 0)}"
+        if error.errno not in (errno.ENOENT, errno.ENOTDIR) and not reading.poll_reason:
+            reading.poll_reason = f"{directory} cannot be watched: {os.strerror(error.errno or 0)}"
 
 
 def _create(file: TrackFile, *, overwrite: bool) -> str:

@@ -26,7 +26,7 @@ from keepalive_py.track_file.reading import Creation, Reading, read_and_watch
 __all__ = ["Loop", "Report", "OnError", "Watch"]
 
 POLL_INTERVAL: Final = 1.0  # seconds, for files without events
-LATE_INTERVAL: Final = 0.05  # seconds between looks at a job that the disk holds up
+JOB_POLL_INTERVAL: Final = 0.05  # seconds between polls of a job that the disk holds up
 MOUNTS: Final = "/proc/self/mountinfo"
 
 Report = Callable[[str, int], None]
@@ -45,7 +45,7 @@ class WatchedFile:
     """A track_file. `value` is None until it was read; `entries` are the directory entries that its path
     depends on."""
 
-    __slots__ = ("creation", "entries", "file", "is_outdated", "job", "mounted", "value")
+    __slots__ = ("creation", "entries", "file", "is_outdated", "job", "mount_entries", "value")
 
     def __init__(self, file: TrackFile) -> None:
         self.file = file
@@ -54,7 +54,7 @@ class WatchedFile:
         self.entries: frozenset[DirectoryEntry] = frozenset()
         # If the file is a mount point, its directory gets no events for it. This set then has an entry for
         # the file itself, so that it gets a watch of its own. It is None until the first reading.
-        self.mounted: frozenset[DirectoryEntry] | None = None
+        self.mount_entries: frozenset[DirectoryEntry] | None = None
         self.job: disk.Job[Reading] | None = None  # a reading that the disk has delayed
         self.is_outdated = False  # something has changed since that job began
 
@@ -71,7 +71,7 @@ class Watch:
         self._on_error = on_error
         self._mounts = mounts
         self._files: dict[str, WatchedFile] = {}
-        self._directories: dict[str, int] = {}  # the numbers of their watches
+        self._directory_watches: dict[str, int] = {}  # the numbers of their watches
         self._inotify: Inotify | None = None
         self._loop: Loop | None = None
         self._polled: set[str] = set()
@@ -130,55 +130,55 @@ class Watch:
             return
         creation = watched.creation
         watched.creation = Creation.DONE
-        look = partial(
+        read = partial(
             read_and_watch,
             watched.file,
             creation,
-            watched.mounted,
+            watched.mount_entries,
             self._mounts,
-            self._watcher(),
-            set(self._directories),
+            self._inotify_or_error(),
+            set(self._directory_watches),
         )
-        job = disk.start(watched.file.path, look)
+        job = disk.start(watched.file.path, read)
         if job.wait():
-            self._use(name, watched, creation, job.result())
+            self._apply_reading(name, watched, creation, job.result())
         else:
             watched.job = job
-            self._use_when_done(name, watched, creation)
+            self._apply_when_done(name, watched, creation)
 
-    def _use_when_done(self, name: str, watched: WatchedFile, creation: Creation) -> None:
+    def _apply_when_done(self, name: str, watched: WatchedFile, creation: Creation) -> None:
         """Apply the result of a delayed reading, or look for it again later."""
         job = watched.job
         if job is None or self._loop is None or self._files.get(name) is not watched:
             return
         if not job.is_done:
-            self._loop.call_later(LATE_INTERVAL, partial(self._use_when_done, name, watched, creation))
+            self._loop.call_later(JOB_POLL_INTERVAL, partial(self._apply_when_done, name, watched, creation))
             return
         watched.job = None
         reading = job.result()
-        self._use(name, watched, creation, reading)
+        self._apply_reading(name, watched, creation, reading)
         # The job has added its watches in a thread. Their events were ignored until now, so read again.
         if watched.is_outdated or reading.watches:
             watched.is_outdated = False
             self._update(name, watched)
 
-    def _use(self, name: str, watched: WatchedFile, creation: Creation, reading: Reading) -> None:
+    def _apply_reading(self, name: str, watched: WatchedFile, creation: Creation, reading: Reading) -> None:
         """Apply a reading: record its watches, report its problem, and report a changed value."""
         path = watched.file.path
         watched.entries = reading.entries
-        watched.mounted = reading.mounted
-        self._directories.update(reading.watches)
-        if reading.not_created and creation is not Creation.RETRY:
-            self._on_error(name, f"{path} {reading.not_created}")
-        if reading.not_created and watched.creation is Creation.DONE:
+        watched.mount_entries = reading.mount_entries
+        self._directory_watches.update(reading.watches)
+        if reading.creation_error and creation is not Creation.RETRY:
+            self._on_error(name, f"{path} {reading.creation_error}")
+        if reading.creation_error and watched.creation is Creation.DONE:
             watched.creation = Creation.RETRY
-        if reading.without_events:
-            self._poll(name, reading.without_events)
+        if reading.poll_reason:
+            self._poll(name, reading.poll_reason)
         if reading.content is None:
             return
         value = value_of(reading.content)
         where = f"track_file {name}"
-        why = reading.mistake
+        why = reading.content_error
         if why:
             what = f"{path} {why}: it counts as {value}"
             remedy = "write a number to the file"
@@ -193,7 +193,7 @@ class Watch:
 
     # Directories.
 
-    def _watcher(self) -> Inotify | OSError:
+    def _inotify_or_error(self) -> Inotify | OSError:
         """Return the inotify descriptor, or the error that prevents it."""
         try:
             return self._open_inotify()
@@ -203,12 +203,14 @@ class Watch:
     def _unwatch_directories(self) -> None:
         """Remove the watches of directories that no file needs."""
         needed = {directory for watched in self._files.values() for directory, _ in watched.entries}
-        unused = [directory for directory in self._directories if directory not in needed]
+        unused = [directory for directory in self._directory_watches if directory not in needed]
         # Two paths to the same directory share one watch, which has to stay if either is needed.
-        kept = {watch for directory, watch in self._directories.items() if directory in needed}
+        needed_watches = {
+            watch for directory, watch in self._directory_watches.items() if directory in needed
+        }
         for directory in unused:
-            watch = self._directories.pop(directory)
-            if watch not in kept and self._inotify is not None:
+            watch = self._directory_watches.pop(directory)
+            if watch not in needed_watches and self._inotify is not None:
                 self._inotify.remove(watch)
 
     def _open_inotify(self) -> Inotify:
@@ -234,7 +236,7 @@ class Watch:
     def _affected(self, event: InotifyEvent) -> dict[str, WatchedFile]:
         if event.mask & OVERFLOW:  # events were lost, so any file may have changed
             return dict(self._files)
-        directories = {path for path, watch in self._directories.items() if watch == event.watch}
+        directories = {path for path, watch in self._directory_watches.items() if watch == event.watch}
         gone = bool(event.mask & GONE)
         affected = {
             name: watched
@@ -248,7 +250,7 @@ class Watch:
     def _on_directory_gone(self, directories: set[str], watch: int, affected: Iterable[WatchedFile]) -> None:
         """Forget a directory that was deleted or moved, so that the paths are resolved again."""
         for directory in directories:
-            del self._directories[directory]
+            del self._directory_watches[directory]
         for watched in affected:
             watched.entries = frozenset()
         assert self._inotify is not None

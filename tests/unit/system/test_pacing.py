@@ -52,7 +52,7 @@ def test_a_stopped_clock_leaves_out_that_processor_time(monkeypatch):
 
 
 @pytest.mark.parametrize(("cause", "seconds"), [(0, 0), (10, 11), (120, 80)])
-def test_a_rush_ends_after_its_cause_and_leaves_a_third_of_each_minute(monkeypatch, cause, seconds):
+def test_a_busy_period_ends_after_its_cause_and_leaves_a_third_of_each_minute(monkeypatch, cause, seconds):
     busy_period = BusyPeriod()
     history = []
     monkeypatch.setattr(time, "monotonic", lambda: len(history))
