@@ -133,7 +133,7 @@ class KeptFifo:
             self._condition.clear(kind="fifo_full")
             self._condition.clear(kind="fifo_unread")
         if self._script is not None and self._reader is None:
-            self._replace_reader(self._script, self.fifo, is_read=is_drained, is_vetted=is_vetted)
+            self._replace_reader(self._script, self.fifo, is_drained=is_drained, is_vetted=is_vetted)
         self._condition.retry(self.repair)
 
     def _replace_reader(self, script: Script, fifo: Fifo, *, is_drained: bool, is_vetted: bool) -> None:
