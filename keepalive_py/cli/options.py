@@ -69,7 +69,7 @@ class CommandLine:
 
     - `action`: "run", "help", "version", "signum" or "genhash".
     - `rest`: the arguments of "signum" or "genhash".
-    - `warnings`: warnings for the caller to print.
+    - `warnings`: texts for the caller to print.
     - `flags`: the options that were given, in order, each with its argument.
     """
 

@@ -20,7 +20,7 @@ class Reading(NamedTuple):
     """The result of `read_running`.
 
     - `files_differ`: the files on the disk no longer have the text that runs.
-    - `warning`: a warning if the daemon's text could not be fetched. `loaded` then comes from the files, and
+    - `warning`: set if the daemon's text could not be fetched. `loaded` then comes from the files, and
       may not be what runs.
     """
 

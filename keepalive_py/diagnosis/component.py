@@ -318,9 +318,9 @@ class Diagnosis(Component):
             family: self._initial_drops.get(family, drop_counts[family]) for family in forwarding_off
         }
         refused = self._writer.step_error_log.logged.values()
+        no_dataplane_reason = self._dpvs_outage or ("there is no dataplane" if self._fallback_reason else "")
         conditions = Conditions(
-            no_dataplane_reason=self._dpvs_outage
-            or ("there is no dataplane" if self._fallback_reason else ""),
+            no_dataplane_reason=no_dataplane_reason,
             forwarding_off=forwarding_off,
             lacking_default_route=lacking_default_route,
             families_without_drops=frozenset(

@@ -295,8 +295,7 @@ def _locate(path: str, follow: bool = False) -> Iterator[Location]:
 def _resolve(path: str, follow: bool) -> tuple[int, str, bool]:
     """Resolve a path name by name, and refuse symbolic links that another user could have placed.
 
-    Return the descriptor of the last directory, the name in it, and whether that name is `is_proc_link` (see
-    Location).
+    Return the descriptor of the last directory, the name in it, and whether that name is a link in /proc.
     """
     if not IS_LINUX:  # only Linux can open a link itself (O_PATH); elsewhere links are followed unchecked
         parent, name = os.path.split(os.path.realpath(path) if follow else path)
