@@ -44,20 +44,20 @@ class ScriptFailures:
             remedy = with_rights_remedy(f"fix {line}, and do what it should have done")
             problem = Problem("script_failed", "the script has failed", program, evidence, remedy)
             self._condition.report(problem, lasts=None if version is None else REPORT_TIME)
-            self._condition.retry(self._look)
+            self._condition.retry(self._recheck)
         elif program in self._failed and self._failed[program][0] == script:
             self._condition.clear(program)
 
     def retain(self, scripts: Iterable[Script]) -> None:
         self._condition.retain(script.argv[0] for script in scripts if script.argv)
 
-    def _look(self) -> None:
+    def _recheck(self) -> None:
         """End the problem of each program whose file has changed and can be executed."""
         for problem in self._condition.problems:
             _, failed_version = self._failed[problem.where]
             if version_of(problem.where) not in (None, failed_version):
                 self._condition.clear(problem.where)
-        self._condition.retry(self._look)
+        self._condition.retry(self._recheck)
 
 
 def version_of(program: str) -> Version:

@@ -30,11 +30,11 @@ class VrrpProblems(Component):
     def problems(self) -> Iterator[Problem]:
         for view in self._vrrp.views():
             where = f"vrrp_instance {view.name}"
-            yield from _of_state(view, where)
-            yield from _of_adverts(view.status, where)
+            yield from _state_problems(view, where)
+            yield from _advert_problems(view.status, where)
 
 
-def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
+def _state_problems(view: InstanceView, where: str) -> Iterator[Problem]:
     status = view.status
     failed = status.get("failed_trackers", {})
     faults = {key: failed.get(key, text) for key, text in status.get("faults", {}).items()}
@@ -81,7 +81,7 @@ def _is_recent(at: float) -> bool:
     return abs(time.time() - at) < REFUSAL_TIME
 
 
-def _of_adverts(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
+def _advert_problems(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
     """Yield the problems with refused, foreign and unsent adverts, and with a second master.
 
     A *foreign* advert has our VRID but none of our addresses, so it is from another cluster.

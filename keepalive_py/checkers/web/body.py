@@ -41,27 +41,27 @@ def _empty_digest() -> Any:
 class Body:
     """The parts of a response body that the criteria of a url need.
 
-    `kept` buffers the part of the body that the regex has yet to search. A match must begin between the
-    offsets `first` and `last` of that buffer. When the search has ended, `kept` is None and `failure` is the
-    result.
+    `buffer` has the part of the body that the regex has yet to search. A match must begin between the
+    offsets `first` and `last` of that buffer. When the search has ended, `buffer` is None and `failure` is
+    the result.
     """
 
-    __slots__ = ("_limit", "digest", "failure", "first", "kept", "last", "url", "windows")
+    __slots__ = ("_limit", "buffer", "digest", "failure", "first", "last", "url", "windows")
 
     def __init__(self, url: Url) -> None:
         self.url = url
         self.digest: Any = None if url.digest is None else _empty_digest().copy()
-        self.kept = None if url.regex is None else bytearray()
+        self.buffer = None if url.regex is None else bytearray()
         self.first = url.regex_min_offset
         self.last = url.regex_max_offset
         self.failure: Failed | Unknown | None = None
         self.windows = 0  # how many windows were searched without a decision
-        self._limit = WINDOW  # the length of `kept` at which the next search is due
+        self._limit = WINDOW  # the length of `buffer` at which the next search is due
 
     @property
     def is_needed(self) -> bool:
         """Whether the rest of the body can change the verdict."""
-        return self.digest is not None or self.kept is not None
+        return self.digest is not None or self.buffer is not None
 
     def take(self, piece: bytes) -> bool:
         """Add a piece of the body. Return whether a window is full, and has to be searched before more is
@@ -69,53 +69,55 @@ class Body:
         """
         if self.digest is not None:
             self.digest.update(piece)
-        if self.kept is None:
+        if self.buffer is None:
             return False
-        self.kept += piece
-        return len(self.kept) >= self._limit
+        self.buffer += piece
+        return len(self.buffer) >= self._limit
 
     def continue_at(self, offset: int) -> None:
         """Drop the bytes that were searched without a result. The next search begins at `offset` of
-        `kept`."""
-        assert self.kept is not None
+        `buffer`."""
+        assert self.buffer is not None
         self.windows += 1
-        dropped = max(0, min(offset, len(self.kept)) - CONTEXT)
-        del self.kept[:dropped]
+        dropped = max(0, min(offset, len(self.buffer)) - CONTEXT)
+        del self.buffer[:dropped]
         self.first = offset - dropped
         if self.last is not None:
             self.last -= dropped
-        self._limit = len(self.kept) + WINDOW
-        if len(self.kept) > MAX_MATCH_LENGTH:
+        self._limit = len(self.buffer) + WINDOW
+        if len(self.buffer) > MAX_MATCH_LENGTH:
             self.end(Failed(Reason.REGEX, f"a match would be longer than {MAX_MATCH_LENGTH >> 20} MB"))
 
     def end(self, failure: Failed | Unknown | None) -> None:
         """End the search. `failure` is None if the body has passed."""
-        self.kept = None
+        self.buffer = None
         self.failure = failure
 
 
 def search(body: Body, memory: UrlSequence, *, is_whole: bool) -> Generator[Operation, Any, None]:
-    """Search `body.kept`, and then either end the search or prepare the next window.
+    """Search `body.buffer`, and then either end the search or prepare the next window.
 
     `is_whole` says that the body is complete. The time limit applies to each search, so one server's response
     cannot use up the time of others. `memory.timeouts` counts this check's recent searches that took too
     long. While it is not 0, the check does not search on the event loop, and its searches get a penalty.
     """
     url = body.url
-    if body.kept is None or url.regex is None:
+    if body.buffer is None or url.regex is None:
         return None
     try:
         pattern = compile_pattern(url.regex, url.regex_options)
     except UnusablePattern as error:
         return body.end(Failed(Reason.REGEX, f"the pattern cannot be used: {error}"))
     found: bool | int | None = None  # an int is the offset at which to continue; None: not searched yet
-    if len(body.kept) <= INLINE_BODY_LENGTH and not memory.timeouts:
+    if len(body.buffer) <= INLINE_BODY_LENGTH and not memory.timeouts:
         try:
-            found = pattern.search(body.kept, body.first, body.last, INLINE_SEARCH_TIMEOUT, is_whole=is_whole)
+            found = pattern.search(
+                body.buffer, body.first, body.last, INLINE_SEARCH_TIMEOUT, is_whole=is_whole
+            )
         except TooSlow:
             found = None
     if found is None:
-        text = bytes(body.kept)  # `regex` releases the GIL only for immutable text, so copy the bytearray
+        text = bytes(body.buffer)  # `regex` releases the GIL only for immutable text, so copy the bytearray
         run = partial(pattern.search, text, body.first, body.last, SEARCH_TIMEOUT, is_whole=is_whole)
         penalty = memory.timeouts + int(body.windows >= FREE_WINDOWS)
         try:

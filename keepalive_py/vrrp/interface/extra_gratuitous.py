@@ -45,9 +45,9 @@ class ExtraGratuitous:
         instance = self._host.masters.get(name)
         if instance is None or instance.garp_extra is None or not instance.garp_extra.interval:
             return
-        own = writer.plan.interface_of(instance)
+        instance_interface = writer.plan.interface_of(instance)
         for wanted in writer.layout.resources.get(name, NOTHING).addresses.values():
             is_vmac = wanted.interface in writer.plan.by_name
-            if wanted.interface != own and (instance.garp_extra.on_all or is_vmac):
+            if wanted.interface != instance_interface and (instance.garp_extra.on_all or is_vmac):
                 writer.kernel.send_gratuitous(name, wanted.interface, [wanted.value.address])
         self.follow(name)

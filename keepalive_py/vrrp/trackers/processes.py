@@ -95,9 +95,9 @@ class ProcessTrackers:
             failure = Problem(
                 "tracker_unknown", what, "vrrp_track_process", remedy="let the daemon read /proc"
             )
-            self._condition.start(self._look, failure, every=INTERVAL)
+            self._condition.start(self._scan, failure, every=INTERVAL)
 
-    async def _look(self) -> None:
+    async def _scan(self) -> None:
         self._evaluate(await asyncio.to_thread(self._read), asyncio.get_running_loop().time())
 
     def _evaluate(self, processes: list[tuple[str, list[str]]], now: float) -> None:
