@@ -1,8 +1,6 @@
 """Find the connections of chosen servers in the kernel's table, however many the other services have.
 
-`traffic.Traffic` counts the handshakes of a trial with it. A `Member` is a service's key together with the
-endpoint of one of its real servers. A *path* is what all connections of one member have in common, so the
-member is looked up only once for each path.
+`traffic.Traffic` counts the handshakes of a trial with it. A `Member` is one real server of one service.
 """
 
 from __future__ import annotations
@@ -40,7 +38,8 @@ class ConnectionReader:
         self.is_partial = False
         self._dataplane = dataplane
         self._max_entries: int | None = None  # set once a reading has taken too long
-        # A cache for the present reading: the member of each path, or None if its connections are not wanted.
+        # A path is a connection without its client. Each reading looks up the member of a path only once.
+        # None means that the connections with this path are skipped.
         self._member_by_path: dict[object, Member | None] = {}
 
     def skip(self, session: Session) -> None:
@@ -74,6 +73,8 @@ class ConnectionReader:
                 if member:
                     yield member, session
             return
+
+        # The connections of the nftables dataplane are in conntrack.
         max_replica_timeout = kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:
             for entry in self._within_limits(entries):

@@ -28,21 +28,14 @@ __all__ = ["Changes", "ServiceReader", "compare"]
 
 
 class Changes(NamedTuple):
-    """What follows from comparing the two configurations.
+    """What follows from comparing the two configurations."""
 
-    - `services` are new or changed, and `access_lists` are those of them whose lists have changed.
-    - `affected` are the servers to probe, the most urgent first.
-    - `denied` has, by service, the recent clients that its new access lists deny.
-    - `lowered_limits` has, by service, the keywords of the limits that the edit has lowered.
-    - `untestable` has, by service, the changed keywords whose effect a trial cannot see.
-    """
-
-    services: Collection[ServiceKey] = ()
-    access_lists: Collection[ServiceKey] = ()
-    affected: Collection[Member] = ()
-    denied: Mapping[ServiceKey, Mapping[Address, str]] = {}
-    lowered_limits: Mapping[ServiceKey, Collection[str]] = {}
-    untestable: Mapping[ServiceKey, Collection[str]] = {}
+    services: Collection[ServiceKey] = ()  # new or changed
+    access_lists: Collection[ServiceKey] = ()  # the services whose lists have changed
+    affected: Collection[Member] = ()  # the servers to probe, the most urgent first
+    denied: Mapping[ServiceKey, Mapping[Address, str]] = {}  # recent clients that the new lists deny, and why
+    lowered_limits: Mapping[ServiceKey, Collection[str]] = {}  # their keywords
+    untestable: Mapping[ServiceKey, Collection[str]] = {}  # changed keywords whose effect a trial cannot see
 
 
 def compare(

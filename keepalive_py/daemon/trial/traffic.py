@@ -12,7 +12,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from ipaddress import ip_address
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from keepalive_py.daemon.trial.connections import ConnectionReader
 from keepalive_py.daemon.trial.services import ConfiguredServices
@@ -37,8 +37,18 @@ MAX_CLIENTS: Final = 2000  # recent clients of one service on which its new acce
 ANSWER_RATIO: Final = 10
 MIN_PAUSE: Final = 0.2  # s between two readings
 READING: Final = Budget(1 / 3)  # the share of the time that the readings may take
+# The states of a UDP flow: whether its server has replied.
+ANSWERED: Final = "ANSWERED"
+UNANSWERED: Final = "UNANSWERED"
 
 T = TypeVar("T")
+
+
+class HandshakeCounts(NamedTuple):
+    """The result of one reading, by server."""
+
+    completed: Counter[Member]
+    stuck: Counter[Member]
 
 
 class Traffic:
@@ -81,7 +91,7 @@ class Traffic:
         handshakes that the diagnosis has `recent_handshakes`.
         """
         clients: dict[Member, list[bytes]] = {}
-        flows = {"ANSWERED": Counter[ServiceKey](), "UNANSWERED": Counter[ServiceKey]()}
+        udp_flows = {ANSWERED: Counter[ServiceKey](), UNANSWERED: Counter[ServiceKey]()}
 
         def read() -> None:
             members = services.members(services.blocks)
@@ -93,9 +103,9 @@ class Traffic:
                     addresses.append(session.client)
                     if len(addresses) >= MAX_COUNTED:
                         self._reader.skip(session)
-                if session.state in flows:
+                if session.state in udp_flows:
                     key, _ = member
-                    flows[session.state][key] += 1
+                    udp_flows[session.state][key] += 1
             for member, addresses in clients.items():
                 self.connections[member] = len(addresses)
                 self._add_clients(member, addresses)
@@ -103,8 +113,8 @@ class Traffic:
         await self._read(services, read)
         self.answering = {
             key
-            for key, count in flows["ANSWERED"].items()
-            if count >= ANSWER_RATIO * (flows["UNANSWERED"][key] + 1)
+            for key, count in udp_flows[ANSWERED].items()
+            if count >= ANSWER_RATIO * (udp_flows[UNANSWERED][key] + 1)
         }
         for session in recent_handshakes.completed:
             if member := services.member_of(session):
@@ -138,10 +148,9 @@ class Traffic:
             preexisting = self._preexisting
             counts = await self._read(services, lambda: self._count_new(services, members, preexisting))
             if counts:
-                completed, stuck = counts
                 # `|` keeps the higher count of each server.
-                self.completed |= completed
-                self.stuck |= stuck
+                self.completed |= counts.completed
+                self.stuck |= counts.stuck
         self.readings += 1
 
     async def pause(self) -> None:
@@ -149,7 +158,7 @@ class Traffic:
 
     def _count_new(
         self, services: ConfiguredServices, members: Collection[Member], preexisting: set[int]
-    ) -> tuple[Counter[Member], Counter[Member]]:
+    ) -> HandshakeCounts:
         """Return the completed and the stuck handshakes of connections that are not in `preexisting`.
 
         One completed handshake proves a server, so its further connections are skipped.
@@ -166,7 +175,7 @@ class Traffic:
                     self._reader.skip(session)
                     if len(completed) == len(members):
                         break
-        return completed, self._count_stuck(services, new)
+        return HandshakeCounts(completed, self._count_stuck(services, new))
 
     def _count_stuck(self, services: ConfiguredServices, new: Sequence[Session]) -> Counter[Member]:
         now = time.monotonic()
@@ -174,17 +183,18 @@ class Traffic:
         half_open_since = {}
         # `add_to` adds the unanswered SYNs that the kernel has dropped from its table since earlier readings.
         for session in self._expired_syns.add_to(new, now):
-            if session.state not in HALF_OPEN and session.state != "UNANSWERED":
+            if session.state not in HALF_OPEN and session.state != UNANSWERED:
                 continue
             member = services.member_of(session)
             if member is None:
                 continue
             key, _ = member
-            if session.state == "UNANSWERED" and key not in self.answering:
+            if session.state == UNANSWERED and key not in self.answering:
                 continue
             connection = hash(connection_of(session))
             half_open_since[connection] = self._half_open_since.get(connection, now)
-            stuck[member] += now - half_open_since[connection] >= STUCK_TIME
+            is_stuck = now - half_open_since[connection] >= STUCK_TIME
+            stuck[member] += 1 if is_stuck else 0
         self._half_open_since = half_open_since
         return stuck
 
@@ -224,4 +234,4 @@ class Traffic:
 def _is_answered(session: Session) -> bool:
     if session.protocol == Protocol.TCP:
         return session.state not in UNPROVEN
-    return session.state in ("ANSWERED", "ESTABLISHED")
+    return session.state in (ANSWERED, "ESTABLISHED")

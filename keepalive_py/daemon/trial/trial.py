@@ -1,7 +1,14 @@
 """One trial on this node. A trial is a reload that is watched, and rolled back if clients suffer.
 
-`begin` records the node before the reload. `watch` describes the node again and again afterwards (a *look*),
-and lets `evaluation` compare the two. `undo` rolls the change back.
+```
+begin   record the node, its clients and its existing faults
+        (the caller applies the change)
+watch   repeat: sample the node -> `evaluation` compares it with the record -> start the probes that are due
+        meanwhile, background tasks collect connections, counters, VRRP masters, and replies of DNS and etcd
+undo    roll the change back, if `watch` has returned a failure
+```
+
+A probe is a test connection from this node to a real server.
 """
 
 from __future__ import annotations
@@ -41,8 +48,8 @@ from keepalive_py.system.tasks import cancel_and_wait, start_task
 __all__ = ["NodeTrial", "TrialParts"]
 
 POLL_INTERVAL: Final = 0.2  # s
-SAMPLING: Final = Budget(0.25)  # the share of the time that the looks may take
-MAX_PAUSE: Final = 2.0  # s between two looks at most, because clients may be failing meanwhile
+SAMPLING: Final = Budget(0.25)  # the share of the time that the samples may take
+MAX_PAUSE: Final = 2.0  # s between two samples at most, because clients may be failing meanwhile
 COUNT_INTERVAL: Final = 1.0  # s
 MAX_FIRST_CHECK_TIME: Final = 10.0  # s for which a node that has just started waits for its health checks
 MAX_OVERTIME: Final = 60.0  # s that new health checks and probes may take beyond the time of the trial
@@ -91,7 +98,7 @@ class NodeTrial:
         self._old_traffic = Traffic(parts.balancer.writer.dataplane.name)
         self._old_checks: dict[CheckerState, CheckConfig] = {}
         self._before = NodeView()
-        # The configuration that ran at the last look:
+        # The configuration that ran at the last sample:
         self._services = self._old_services
         self._changes = Changes()
         self._unaffected: set[ServiceKey] = set()
@@ -172,29 +179,24 @@ class NodeTrial:
             while True:
                 sample_began = loop.time()
                 probe_tasks = [task for task in probe_tasks if not task.done()]
-                # These conditions are sampled before the look, so that a complete trial has evaluated all the
-                # evidence.
+                # Test this before the sample, so that a trial ends only after it has evaluated all evidence.
                 lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
-                # The readers start after the first look, so `not collectors` is true only for that look.
-                after = await self._sample_node(
-                    reader, traffic, sample_began - began, is_first=not collectors
+                is_first = not collectors
+                after = await self._sample_node(reader, traffic, sample_began - began, is_first=is_first)
+                after = replace(
+                    after,
+                    expected_problems=(*after.expected_problems, *accepted),
+                    is_overdue=after.age >= seconds + MAX_OVERTIME,
                 )
-                after = replace(after, expected_problems=(*after.expected_problems, *accepted))
-                after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
                 self._after = after
-                if not collectors:
+                if is_first:
                     collectors = self._start_collectors(traffic)
                 evaluation = await asyncio.to_thread(evaluate_change, self._before, after)
                 if evaluation.failures:
                     return _result_of(evaluation)
 
-                probed -= self._find_newly_routed(after, probed)
-                due = self._servers_to_probe(after, probed)
-                if due:
-                    probed.update(due)
-                    probe_tasks.append(
-                        start_task(traffic.probe(self._services, due), "the probes of a trial")
-                    )
+                if probe_task := self._start_due_probes(traffic, after, probed):
+                    probe_tasks.append(probe_task)
 
                 is_reading = bool(probe_tasks) or lacks_readings
                 is_complete = after.age >= seconds and not is_reading and not evaluation.needs_time
@@ -204,11 +206,22 @@ class NodeTrial:
         finally:
             await cancel_and_wait([*probe_tasks, *collectors])
 
+    def _start_due_probes(
+        self, traffic: Traffic, after: NodeView, probed: set[Member]
+    ) -> asyncio.Task[None] | None:
+        """Start to probe the servers that are due, if there are any, and add them to `probed`."""
+        probed -= self._find_newly_routed(after, probed)
+        due = self._servers_to_probe(after, probed)
+        if not due:
+            return None
+        probed.update(due)
+        return start_task(traffic.probe(self._services, due), "the probes of a trial")
+
     def _start_collectors(self, traffic: Traffic) -> list[asyncio.Task[None]]:
         """Start the tasks that collect evidence.
 
         On a busy node each reading takes a while. They run as tasks, so that they delay neither other
-        verdicts nor changes of pools.
+        findings nor changes of pools.
         """
         return [
             start_task(self._keep_reading_connections(traffic), "the connections of a trial"),
@@ -231,30 +244,37 @@ class NodeTrial:
     async def _sample_node(
         self, reader: ServiceReader, traffic: Traffic, age: float, *, is_first: bool
     ) -> NodeView:
-        """Return the node as it is now. `is_first` marks the first look, which also prepares the
+        """Return the node as it is now. `is_first` marks the first sample, which also prepares the
         trial.
         """
         async with self._reloader.lock:
             if is_first:
-                written = self._reloader.running.written
-                self._unaffected = await asyncio.to_thread(find_unaffected, self._old_written, written)
-                self._elections.choose(self._old_written, written)
-                self._sources.choose(self._old_written, written)
-            config = self._reloader.running.config
-            # The running configuration is another object after the change itself, and after each change of a
-            # pool.
-            if config is not self._services.config:
-                services = await asyncio.to_thread(ConfiguredServices, config)
-                self._changes = await asyncio.to_thread(
-                    compare, self._old_services, services, self._old_traffic.clients, self._unaffected
-                )
-                self._services = services
+                await self._choose_what_to_watch()
+            await self._update_changes()
             if is_first:
                 # Record which servers are in the pool before the new checks can take them out
                 # (`was_in_pool`).
                 await self._read_node(reader, traffic, age)
                 await self._checks.start(self._old_checks)
             return await self._read_node(reader, traffic, age)
+
+    async def _choose_what_to_watch(self) -> None:
+        written = self._reloader.running.written
+        self._unaffected = await asyncio.to_thread(find_unaffected, self._old_written, written)
+        self._elections.choose(self._old_written, written)
+        self._sources.choose(self._old_written, written)
+
+    async def _update_changes(self) -> None:
+        """Compare the configurations again if the reload, or a later change of a pool, has replaced the
+        running one."""
+        config = self._reloader.running.config
+        if config is self._services.config:
+            return
+        services = await asyncio.to_thread(ConfiguredServices, config)
+        self._changes = await asyncio.to_thread(
+            compare, self._old_services, services, self._old_traffic.clients, self._unaffected
+        )
+        self._services = services
 
     async def _read_node(self, reader: ServiceReader, traffic: Traffic, age: float) -> NodeView:
         unchecked = self._checks.waiting_services()

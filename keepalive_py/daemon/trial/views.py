@@ -119,4 +119,4 @@ class NodeView:
     expected_problems: Sequence[Sequence[str]] = ()  # the lines of `expected_problem`
     blind_spot: str = ""  # why handshakes and probes are unknown
     age: float = 0.0
-    is_overdue: bool = False  # the trial waits no longer for open verdicts
+    is_overdue: bool = False  # the trial waits no longer for outstanding evidence

@@ -1,0 +1,169 @@
+"""A trial's rules for virtual addresses: has the reload lost one, or caused a second VRRP master? Pure.
+
+An address's `blocker` says why this node could not serve it. `is_exclusive` means that one node serves it at
+a time, as with VRRP; the other addresses are announced by BGP.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final
+
+from keepalive_py.daemon.trial.findings import critical, unverified
+from keepalive_py.daemon.trial.service_rules import (
+    awaits_first_checks,
+    has_gone_down,
+)
+from keepalive_py.daemon.trial.views import NodeView
+from keepalive_py.net import Address
+from keepalive_py.node.addresses import AddressState, HeldAddress
+from keepalive_py.plan.table import ServiceKey
+from keepalive_py.problem import Problem
+
+VRRP_START_TIME: Final = 2.0  # s for which a changed instance may wait for its interface and its trackers
+
+
+class _ServiceIndex:
+    """The services after the change, by their virtual address."""
+
+    def __init__(self, after: NodeView) -> None:
+        self.configured: dict[Address, list[ServiceKey]] = {}
+        self.in_use: dict[Address, list[ServiceKey]] = {}  # only services in which a server has a weight
+        self.starting: set[Address] = set()  # an affected service there awaits its first checks
+        for key, service in after.services.items():
+            if key.endpoint is None:
+                continue
+            address = key.endpoint.address
+            self.configured.setdefault(address, []).append(key)
+            if not service.is_emptied:
+                self.in_use.setdefault(address, []).append(key)
+            if key not in after.unaffected and awaits_first_checks(service, after):
+                self.starting.add(address)
+
+    def is_emptied(self, address: Address) -> bool:
+        return address in self.configured and address not in self.in_use
+
+
+def evaluate_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    services = _ServiceIndex(after)
+    yield from _evaluate_existing_addresses(before, after, services)
+    yield from _evaluate_newly_managed_addresses(before, after, services)
+    yield from _evaluate_unmanaged_addresses(before, after, services)
+
+
+def _evaluate_existing_addresses(
+    before: NodeView, after: NodeView, services: _ServiceIndex
+) -> Iterator[Problem]:
+    """Evaluate the addresses that the node managed before the change."""
+    for address, old in before.addresses.items():
+        new = after.addresses.get(address)
+        where = f"VIP {address}"
+        keys_in_use = services.in_use.get(address, [])
+        if new is None:
+            if keys_in_use:
+                what = "still has services, but this node would never announce or hold it"
+                remedy = "put it back into a `prefix` of bgp_announcer, or into its vrrp_instance"
+                yield critical(Problem("address_lost", what, where, remedy=remedy))
+        elif address in services.starting:
+            continue
+        elif has_left_vrrp(old, new):
+            if after.age >= VRRP_START_TIME:
+                what = "this node can no longer be its master"
+                yield critical(Problem("address_lost", what, where, new.blocker, "correct its vrrp_instance"))
+        elif _is_withheld_from_bgp(new) and not old.blocker and not services.is_emptied(address):
+            yield _withdrawal_finding(new, where, services.configured.get(address, []), before, after)
+        elif new.state is not AddressState.SERVING and _has_changed_service(after, keys_in_use):
+            yield unverified("gets no clients on this node", where, f"its state is {new.state.value}")
+
+
+def has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
+    """Return whether this node could serve a VRRP address before the change, and is now unfit to.
+
+    That counts on a backup too: after the same change on the master, no node would be left.
+    """
+    could_serve = old is not None and old.state in (AddressState.SERVING, AddressState.STANDBY)
+    return could_serve and new.is_exclusive and new.state is AddressState.UNFIT
+
+
+def _is_withheld_from_bgp(vip: HeldAddress) -> bool:
+    return bool(vip.blocker) and not vip.is_exclusive
+
+
+def _withdrawal_finding(
+    vip: HeldAddress, where: str, keys: Collection[ServiceKey], before: NodeView, after: NodeView
+) -> Problem:
+    """Return the finding about an address that is withheld since the change. `keys` are its services."""
+    if _is_lost_by_unaffected_service(keys, before, after):
+        return unverified("is held back by a service that the edit does not concern", where, vip.blocker)
+    has_unready = any(key not in before.services and not after.services[key].is_up for key in keys)
+    remedy = "fix that cause"
+    if has_unready:
+        remedy = "start the servers of its new service first, or set `rule any` in bgp_announcer"
+    what = "is only the last resort" if vip.state is AddressState.LAST_RESORT else "is withdrawn"
+    return critical(Problem("address_lost", what, where, vip.blocker, remedy))
+
+
+def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
+    """Return whether an address was lost for a reason outside the edit. `keys` are its services.
+
+    That is so if the edit concerns none of them and removes no service. It is also so if all its edited
+    services are up, and one of its services has lost its quorum.
+    """
+    are_all_unaffected = bool(keys) and all(key in after.unaffected for key in keys)
+    if are_all_unaffected and before.services.keys() <= after.services.keys():
+        return True
+    are_edited_up = all(after.services[key].is_up for key in keys if key not in after.unaffected)
+    return are_edited_up and any(has_gone_down(key, before, after) for key in keys)
+
+
+def _has_changed_service(view: NodeView, keys: Iterable[ServiceKey]) -> bool:
+    return any(view.services[key].is_changed for key in keys)
+
+
+def _evaluate_newly_managed_addresses(
+    before: NodeView, after: NodeView, services: _ServiceIndex
+) -> Iterator[Problem]:
+    """Fail the trial if the announcer has taken charge of a working address, and withholds it."""
+    for address, new in after.addresses.items():
+        if address not in before.addresses and _is_withheld_from_bgp(new):
+            keys = [key for key in services.in_use.get(address, []) if key in before.services]
+            if any(before.services[key].is_up for key in keys):
+                what = "had a working service, and the announcer now withholds it"
+                remedy = "fix that cause, or set `rule any` in bgp_announcer"
+                yield critical(Problem("address_lost", what, f"VIP {address}", new.blocker, remedy))
+
+
+def _evaluate_unmanaged_addresses(
+    before: NodeView, after: NodeView, services: _ServiceIndex
+) -> Iterator[Problem]:
+    """Report new addresses that nothing brings to this node, although it manages other addresses."""
+    if not before.addresses:
+        return
+    old_addresses = {key.endpoint.address for key in before.services if key.endpoint is not None}
+    for address in services.in_use:
+        if address not in old_addresses and address not in after.addresses:
+            yield unverified("is new, and in no `prefix` or vrrp_instance", f"VIP {address}")
+
+
+def evaluate_elections(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    for address, election in after.elections.items():
+        where = f"vrrp_instance {election.instance}"
+        if election.rivals:
+            evidence = f"{', '.join(election.rivals)} answers for {address} too"
+            remedy = "give the instance the same virtual_router_id on all nodes, and check its peers"
+            yield critical(
+                Problem("vrrp_second_master", "another node is master too", where, evidence, remedy)
+            )
+        elif election.is_open:
+            yield unverified("its election has not ended", where)
+        elif may_have_unseen_rival(address, before, after):
+            yield unverified("has become master, and cannot ask whether another node is too", where)
+
+
+def may_have_unseen_rival(address: Address, before: NodeView, after: NodeView) -> bool:
+    """Return whether this node has become master of an address for which it cannot ask other hosts."""
+
+    def is_master(view: NodeView) -> bool:
+        return address in view.addresses and view.addresses[address].state is AddressState.SERVING
+
+    return not after.elections[address].is_asked and is_master(after) and not is_master(before)
