@@ -1,7 +1,7 @@
 """Finds lines or files whose absence in a new configuration would silently change what runs. Pure.
 
 For example, a forgotten `protocol` turns a UDP service into a TCP service. `reload_checks` refuses such a
-reload. A virtual server's head is what its first line names: an address and port, a group or a mark.
+reload.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ def changes_by_absence(
     # The list is reversed so that the first of several equal virtual servers wins in the dict.
     running = {(_service_address(vs), vs.protocol): vs for vs in reversed(old.virtual_servers)}
     staying = {(_service_address(vs), vs.protocol) for vs in new.virtual_servers}
-    removed_protocols = dict(running.keys() - staying)  # by head
+    removed_protocols = dict(running.keys() - staying)  # by `_service_address`
     for vs in suspects:
         before = running.get((_service_address(vs), vs.protocol))
-        # This head is new with this protocol. That is suspect if a running service with the same head and
-        # another protocol disappears, and the new protocol is only a default.
+        # This address is new with this protocol. That is suspect if a running service with the same address
+        # and another protocol disappears, and the new protocol is only a default.
         if before is None:
             is_defaulted = vs.where is not None and (vs.where.file, vs.where.line) in defaulted
             protocol = removed_protocols.get(_service_address(vs))
@@ -59,6 +59,7 @@ def changes_by_absence(
 
 
 def _service_address(vs: VirtualServer) -> Hashable:
+    """Return what the block's first line names: an address and port, a group or a mark."""
     return vs.endpoint or vs.group or (vs.fwmark, vs.family)
 
 
@@ -70,7 +71,7 @@ def _blocks_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[
             continue
         for number, line in enumerate(text.split(b"\n"), 1):
             if line.endswith(marker) and line.split()[0] == b"protocol":
-                yield path, number - 1  # the template writes it right below the head
+                yield path, number - 1  # the template writes it right below the block's first line
 
 
 def _replaced_method(before: VirtualServer, vs: VirtualServer) -> str:

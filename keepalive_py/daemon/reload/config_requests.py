@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 from keepalive_py.config.model import Config
 from keepalive_py.config.redact import redact
@@ -34,6 +34,14 @@ STOPPING: Final = "the daemon is stopping, and the reload has ended without a ve
 Json = dict[str, Any]
 FindRemoved = Callable[[Config], Awaitable[list[Json]]]  # the running services that a configuration lacks
 T = TypeVar("T")
+
+
+class DryRun(NamedTuple):
+    """A reload that was validated, but not applied."""
+
+    running: LoadedConfig | None  # None if nothing could be read; `validation` then says why
+    loaded: LoadedConfig
+    validation: Validation
 
 
 class ConfigRequests:
@@ -152,23 +160,18 @@ class ConfigRequests:
         removed = [] if loaded.config is None else await self._find_removed(loaded.config)
         return {**preview, "failed_trials": failures, "removed_services": removed[:MAX_SHOWN]}
 
-    async def _validate(
-        self, read: Callable[[], LoadedConfig]
-    ) -> tuple[LoadedConfig | None, LoadedConfig, Validation]:
-        """Return the running configuration, the one that `read` loads, and the verdict on a reload to it.
-
-        If nothing could be read, the first value is None and the verdict says why.
-        """
+    async def _validate(self, read: Callable[[], LoadedConfig]) -> DryRun:
+        """Validate a reload to the configuration that `read` loads."""
         reloader = self._reloader
         try:
             with loading_config():
                 loaded = await disk.run_reader(read)
         except ProgramReplaced as error:
-            return None, LoadedConfig(None, ()), Validation(str(error))
+            return DryRun(None, LoadedConfig(None, ()), Validation(str(error)))
         except disk.DiskStalled as error:
-            return None, LoadedConfig(None, ()), Validation(evidence_of(error))
+            return DryRun(None, LoadedConfig(None, ()), Validation(evidence_of(error)))
         async with reloader.lock:
-            return reloader.running.loaded, loaded, await reloader.validate(loaded)
+            return DryRun(reloader.running.loaded, loaded, await reloader.validate(loaded))
 
     def _load(self, token: str) -> LoadedConfig:
         """Load the files, with the candidate of this token if there is one. Blocks."""

@@ -1,25 +1,28 @@
 """Watch the files of the configuration for changes.
 
-The directories of every file, of the targets of symbolic links and of every pattern are watched, so that an
-editor's rename, a swapped link (`..data` of a mounted ConfigMap) and a new file are noticed. An event only
-triggers a comparison: after a quiet period the files are compared with their earlier signature, which is the
-inode, size, times and mode of each. Other files in the same directory do not count. The files are also
-polled, because some changes have no event here: a mount, a write to a bind-mounted file by its other name, a
-write by another client of NFS.
+```
+inotify event or poll -> quiet period -> compare with the baseline -> changed? -> call `changed`
+                              ^                                          |
+                              +---- a file is missing, or still open ----+
+```
 
-A change counts once no writer has the file open. Where the kernel cannot tell whether there is a writer, a
-file counts as open from a write event to the next close event.
+An event only triggers a comparison of signatures (`file_signatures`), so other files in the same directory do
+not count. Polling finds the changes that have no event here: a mount, a write to a bind-mounted file by its
+other name, a write by another client of NFS.
 
-If a file of the running configuration is gone, its directory is probably being replaced. The change then
-counts when all files are back, or after a much longer quiet period.
+Two things delay a change:
+
+- A writer has the file open. Where the kernel cannot tell, a file counts as open from a write event to the
+  next close event.
+- A file of the running configuration is gone, probably because its directory is being replaced. The change
+  then counts when all files are back, or after a much longer quiet period.
 
 The event loop runs only the timers. All code that touches a file runs as jobs in one queue of `disk`, and
 only these jobs use the recorded signatures.
 
 The library watchdog reports a file that is moved out of its directory only after 0.5 s. With files in ten
-directories it adds 13 threads and 0.7 MB (`bench/watchers.py`). That is acceptable for the configuration. The
-files of `track_file` decide a failover, so their watch uses plain inotify instead, which needs no lasting
-thread and reports within 1 ms.
+directories it adds 13 threads and 0.7 MB (`bench/watchers.py`). That is acceptable for the configuration, but
+not for `track_file`, which decides a failover and so uses plain inotify.
 
 See inotify(7), glob(7).
 """
@@ -30,10 +33,8 @@ import asyncio
 import contextlib
 import math
 import os
-import stat
 from collections.abc import Callable, Iterable
 from functools import partial
-from pathlib import Path
 from typing import NamedTuple
 
 from watchdog import events
@@ -41,9 +42,18 @@ from watchdog.events import FileSystemEvent, FileSystemEventHandler
 from watchdog.observers import Observer
 from watchdog.observers.api import BaseObserver, ObservedWatch
 
-from keepalive_py.config.language.source import WILDCARD
-from keepalive_py.sources.files import FileSystem
-from keepalive_py.sources.path_entries import path_entries
+from keepalive_py.daemon.reload.file_signatures import (
+    DELETED,
+    DirectoryId,
+    Identity,
+    Signature,
+    changed_since,
+    directories_to_watch,
+    matching_directories,
+    read_directory_id,
+    read_identity,
+    read_signature,
+)
 from keepalive_py.sources.writers import has_writer
 from keepalive_py.system import disk, log
 
@@ -55,7 +65,7 @@ WRITER_WARNING = 5.0  # seconds after which a file that stays open is reported
 # If only events say that a file is open, it counts as open for at most this many seconds after its last
 # write. The limit is needed because utime(2) looks like a write, and no close event follows it.
 MAX_WRITER_PAUSE = 60.0
-POLL = 4.0  # seconds between looks without an event
+POLL = 4.0  # seconds between comparisons without an event
 # The events "opened" and "closed after reading" are left out: every program that starts causes them in /etc.
 WATCHED_EVENTS: list[type[FileSystemEvent]] = [
     events.DirCreatedEvent,
@@ -70,14 +80,11 @@ WATCHED_EVENTS: list[type[FileSystemEvent]] = [
     # Since watchdog 7, a change of the mode has an event of its own. Older versions lack these two classes.
     *filter(None, (getattr(events, name, None) for name in ("FileAttribEvent", "EventsLostEvent"))),
 ]
-TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 
-Identity = tuple[int, int, int, int, int, int]  # device, inode, size, mtime, mode, ctime
-CONTENT_FIELDS = slice(4)  # of an Identity: those that a change of the mode or the owner leaves alone
-Signature = dict[str, Identity | None]  # by path; None: the file is missing
-# The identity of a file that was read, but was gone before the first look at it. It differs from None, so the
-# next comparison finds a change.
-DELETED: Identity = (0, 0, 0, 0, 0, 0)
+
+class _WatchedDirectory(NamedTuple):
+    directory_id: DirectoryId
+    watch: ObservedWatch | None  # None if it cannot be watched
 
 
 class _MissingFilesWait(NamedTuple):
@@ -111,18 +118,15 @@ class FileWatch:
         self._quiet = quiet
         self._poll = poll
 
-        # The files. `_baseline` is the baseline with which they are compared.
+        # The files.
         self._patterns: tuple[str, ...] = ()
         self._baseline: Signature = {}
-        self._baseline_before_read: dict[
-            str, Signature
-        ] = {}  # by pattern: the baseline that `mark` has recorded
+        self._baseline_before_read: dict[str, Signature] = {}  # by pattern, from `mark`
 
         # The watches of the directories.
         self._observer: BaseObserver | None = None  # None: the files are only polled
         self._wanted_directories: set[str] = set()  # the directories to watch, also missing ones
-        # By directory: its device and inode, and its watch, which is None if it cannot be watched.
-        self._watched: dict[str, tuple[tuple[int, int], ObservedWatch | None]] = {}
+        self._watched: dict[str, _WatchedDirectory] = {}  # by path
 
         # The timing of the next comparison.
         self._loop = asyncio.get_running_loop()
@@ -132,9 +136,7 @@ class FileWatch:
 
         # The open writers, as far as events show them. The loop fills `_write_events`, and `_compare` merges
         # them.
-        self._unclosed_writes: dict[
-            str, float
-        ] = {}  # by real path: the last write that no close has followed
+        self._unclosed_writes: dict[str, float] = {}  # the time of the last write, by real path
         self._write_events: dict[str, float | None] = {}  # new writes for `_unclosed_writes`; None: closed
         self._comparison: disk.Job[None] | None = None
         self._is_closed = False
@@ -182,19 +184,19 @@ class FileWatch:
 
     def _configure(self, patterns: tuple[str, ...], read: int, files: Iterable[str]) -> None:
         self._patterns = patterns
-        self._baseline = _signature(
+        self._baseline = read_signature(
             pattern for pattern in self._patterns if pattern not in self._baseline_before_read
         )
         for pattern in self._patterns:
             if pattern in self._baseline_before_read:
                 self._baseline |= self._baseline_before_read[pattern]
             elif read:
-                self._baseline |= _changed_since(pattern, read)
-        self._baseline |= {os.path.abspath(path): DELETED for path in files if _identity(path) is None}
+                self._baseline |= changed_since(pattern, read)
+        self._baseline |= {os.path.abspath(path): DELETED for path in files if read_identity(path) is None}
         if self._baseline_before_read or read:
             self._baseline_before_read = {}
             self._in_loop(self._debounce)
-        self._wanted_directories = _directories(self._patterns, self._baseline)
+        self._wanted_directories = directories_to_watch(self._patterns, self._baseline)
         self._watch_directories()
 
     def on_applied(self, files: Iterable[str]) -> None:
@@ -216,10 +218,9 @@ class FileWatch:
         is_late = False
 
         def remember() -> None:
-            marked = {pattern: _signature((pattern,)) for pattern in self._patterns}
-            self._baseline_before_read = (
-                {} if is_late else marked
-            )  # without marks, the times of the files decide
+            marked = {pattern: read_signature((pattern,)) for pattern in self._patterns}
+            # Without marks, the times of the files decide.
+            self._baseline_before_read = {} if is_late else marked
 
         is_late = not self._queue_job("mark", remember).wait()
 
@@ -237,7 +238,7 @@ class FileWatch:
             return
         existing = {}
         for path in self._wanted_directories:
-            directory_id = _directory_id(path)
+            directory_id = read_directory_id(path)
             if directory_id is not None:
                 existing[path] = directory_id
         for path, (watched_id, old_watch) in list(self._watched.items()):
@@ -254,7 +255,7 @@ class FileWatch:
                 self._in_loop(self._debounce)  # for changes before the watch existed
             except (OSError, RuntimeError) as error:
                 self._report_no_events(f"Unable to watch {path}: {_error_text(error)}")
-            self._watched[path] = existing[path], watch
+            self._watched[path] = _WatchedDirectory(existing[path], watch)
 
     def _report_no_events(self, why: str) -> None:
         self._warn(f"{why}; the configuration is looked at every {self._poll:g} s")
@@ -265,7 +266,7 @@ class FileWatch:
             self._queue_job("poll", self._debounce_if_changed)
 
     def _debounce_if_changed(self) -> None:
-        if self._differs(_signature(self._patterns)):
+        if self._differs(read_signature(self._patterns)):
             self._in_loop(self._debounce)
 
     def _differs(self, signature: Signature) -> bool:
@@ -318,16 +319,10 @@ class FileWatch:
 
         `write_events` has the writes and closes since the last comparison.
         """
-        for path, written_at in write_events.items():
-            with disk.using(path):
-                real = os.path.realpath(path)
-            if written_at is None:
-                self._unclosed_writes.pop(real, None)
-            else:
-                self._unclosed_writes[real] = written_at
-        self._wanted_directories |= _matching(self._patterns)
+        self._update_unclosed_writes(write_events)
+        self._wanted_directories |= matching_directories(self._patterns)
         self._watch_directories()
-        signature = _signature(self._patterns)
+        signature = read_signature(self._patterns)
         oldest = self._loop.time() - MAX_WRITER_PAUSE
         self._unclosed_writes = {path: at for path, at in self._unclosed_writes.items() if at > oldest}
         if not self._differs(signature):
@@ -342,15 +337,24 @@ class FileWatch:
                 return
         self._warn_at = self._missing_wait = None
         self._baseline = signature
-        self._wanted_directories = _directories(self._patterns, signature)
+        self._wanted_directories = directories_to_watch(self._patterns, signature)
         self._watch_directories()
         self._in_loop(self._on_changed)
+
+    def _update_unclosed_writes(self, write_events: dict[str, float | None]) -> None:
+        for path, written_at in write_events.items():
+            with disk.using(path):
+                real = os.path.realpath(path)
+            if written_at is None:
+                self._unclosed_writes.pop(real, None)
+            else:
+                self._unclosed_writes[real] = written_at
 
     def _waits_for_missing(self, signature: Signature) -> bool:
         """Return whether the reload should still wait for a file of the running configuration that is
         gone.
         """
-        missing = [path for path in self._running_files if not (signature.get(path) or _identity(path))]
+        missing = [path for path in self._running_files if not (signature.get(path) or read_identity(path))]
         if not missing:
             return False
         now = self._loop.time()
@@ -359,20 +363,21 @@ class FileWatch:
             self._warn(f"{min(missing)} is gone: the reload waits {REMOVAL_TIME:g} s for it to return")
         elif signature != self._missing_wait.signature:
             self._missing_wait = _MissingFilesWait(self._missing_wait.began_at, now, signature)
-        return now < min(
-            self._missing_wait.changed_at + REMOVAL_TIME, self._missing_wait.began_at + MAX_REMOVAL_TIME
-        )
+        wait = self._missing_wait
+        return now < min(wait.changed_at + REMOVAL_TIME, wait.began_at + MAX_REMOVAL_TIME)
 
     def _is_open(self, path: str, identity: Identity | None) -> bool:
         """Return whether the file has new content, and a writer still has it open."""
         before = self._baseline.get(path)
         if identity is None:
             return False
-        if before is not None and before[CONTENT_FIELDS] == identity[CONTENT_FIELDS]:
+        if before is not None and before.content_version == identity.content_version:
             return False
         with disk.using(path):
             is_open = has_writer(path)
-        return os.path.realpath(path) in self._unclosed_writes if is_open is None else is_open
+        if is_open is None:  # the kernel cannot tell
+            return os.path.realpath(path) in self._unclosed_writes
+        return is_open
 
     def _wait_for_writer(self, path: str) -> None:
         now = self._loop.time()
@@ -399,92 +404,3 @@ def _stop(observer: BaseObserver) -> None:
 
 def _error_text(error: OSError | RuntimeError) -> str:
     return getattr(error, "strerror", None) or str(error)
-
-
-def _signature(patterns: Iterable[str]) -> Signature:
-    """Return the identity of each file; None for a missing one."""
-    files: Signature = {}
-    source = FileSystem()
-    for pattern in patterns:
-        with disk.using(pattern):
-            paths = source.glob(pattern) or [pattern]
-        for path in paths:
-            files[path] = _identity(path)
-    return files
-
-
-def _identity(path: str) -> Identity | None:
-    try:
-        with disk.using(path):
-            status = os.stat(path)
-    except OSError:
-        return None
-    # Only ctime shows a new owner, or a text of the same size that `cp -p` has written with the same time.
-    return (
-        status.st_dev,
-        status.st_ino,
-        status.st_size,
-        status.st_mtime_ns,
-        status.st_mode,
-        status.st_ctime_ns,
-    )
-
-
-def _changed_since(pattern: str, moment: int) -> Signature:
-    """Return a baseline in which the files that have changed after `moment` are missing, so that the next
-    comparison finds a change.
-    """
-    return {path: None for path in _signature((pattern,)) if _changed_at(path) > moment - TICK}
-
-
-def _changed_at(path: str) -> int:
-    """Return the time of the last change, in nanoseconds of Unix time. It includes a rename into place,
-    which keeps the time of the content."""
-    try:
-        return os.stat(path).st_ctime_ns
-    except OSError:
-        return 0
-
-
-def _directory_id(directory: str) -> tuple[int, int] | None:
-    """Return device and inode of a directory; None if it is missing."""
-    try:
-        with disk.using(directory):
-            status = os.stat(directory)
-    except OSError:
-        return None
-    return (status.st_dev, status.st_ino) if stat.S_ISDIR(status.st_mode) else None
-
-
-def _directories(patterns: Iterable[str], files: Iterable[str]) -> set[str]:
-    """Return the directories where an event can mean a change: those of each path, of every symbolic link
-    on the way and of the target, with their parents, where a directory itself appears or disappears."""
-    directories = _matching(patterns)
-    for path in (*patterns, *files):
-        directories |= _along(Path(path))
-    for directory in list(directories):
-        above = Path(directory).parent
-        directories.add(str(above))
-        while not os.path.isdir(above):
-            above = above.parent
-            directories.add(str(above))
-    return directories
-
-
-def _matching(patterns: Iterable[str]) -> set[str]:
-    """Return the existing directories that match a pattern, as in conf.d/*/lb.conf."""
-    source = FileSystem()
-    parents: set[str] = set()
-    for pattern in patterns:
-        if WILDCARD.search(os.path.dirname(pattern)):
-            parents.update(map(str, Path(pattern).parents))
-    directories: set[str] = set()
-    for parent in parents:
-        if WILDCARD.search(parent):
-            directories.update(source.glob(parent))
-    return directories
-
-
-def _along(path: Path) -> set[str]:
-    """Return the directory of a path, and those of the symbolic links on the way to its target."""
-    return {str(path.parent), *(directory for directory, _ in path_entries(str(path)))}

@@ -10,7 +10,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.reasons import ReasonKind
 from keepalive_py.control.reloads import Effect
@@ -42,12 +42,19 @@ class State(enum.Enum):
     ROLLED_BACK = "rolled_back"
 
 
-# The states that a hold can have, the strictest first. Each has its cause for the API, and a phrase.
+class Cause(NamedTuple):
+    """How the state of a hold is shown."""
+
+    api_name: str
+    phrase: str
+
+
+# The states that a hold can have, the strictest first.
 CAUSES: Final = {
-    State.FAILED: ("undone", "has failed its trial"),
-    State.ROLLED_BACK: ("rolled_back", "is held by a rollback"),
-    State.REFUSED_BY_HOST: ("undone", "was undone by --rollback"),
-    State.REFUSED: ("damaged", "is damaged"),
+    State.FAILED: Cause("undone", "has failed its trial"),
+    State.ROLLED_BACK: Cause("rolled_back", "is held by a rollback"),
+    State.REFUSED_BY_HOST: Cause("undone", "was undone by --rollback"),
+    State.REFUSED: Cause("damaged", "is damaged"),
 }
 # The holds in these states also refuse reloads, with this kind of reason. The other holds need not: a reload
 # finds damage, or a step that the kernel refuses, by itself.
@@ -72,11 +79,11 @@ class Hold:
     def summary(self) -> str:
         first, *others = self.edit
         files = f"{first} and {len(others)} more" if others else first
-        _, phrase = CAUSES[self.state]
+        phrase = CAUSES[self.state].phrase
         return f"the edit of {files} {phrase}: {self.why}"
 
     def as_json(self) -> Json:
-        cause, _ = CAUSES[self.state]
+        cause = CAUSES[self.state].api_name
         return {"cause": cause, "files": list(self.edit), "why": self.summary}
 
 

@@ -61,11 +61,11 @@ class LeftOut:
             or _hmac_key_files(before) < _hmac_key_files(after)
         )
         if has_gained:
-            # Nothing that works now may be lost in exchange. Each loop raises at its first item, if it has
-            # one.
-            for key in new.keys() - old.keys():
-                raise KeepaliveError(f"this would be lost: {new[key]}")
-            for name, file in _hmac_key_files(before) - _hmac_key_files(after):
+            # Nothing that works now may be lost in exchange.
+            if new_problems := new.keys() - old.keys():
+                raise KeepaliveError(f"this would be lost: {new[next(iter(new_problems))]}")
+            if lost_keys := _hmac_key_files(before) - _hmac_key_files(after):
+                name, file = next(iter(lost_keys))
                 raise KeepaliveError(f"vrrp_instance {name} would lose the key {file}")
             await self._replace(before, after)
         elif self._running.loaded is before:

@@ -2,12 +2,18 @@
 
 This module decides the order of the steps, and `Reloader` carries them out.
 
-- A reload applies all files, or changes nothing and fails. A confirmation overrides a refusal.
-- A trial is a reload that is watched for some seconds, and rolled back if it does harm.
-- A hold keeps an edit from running. It has one of three causes: a refused text that is damaged, a change that
-  a trial or `--rollback` has undone, or an operator's rollback. It ends when each of its files has changed,
-  or with a confirmation (`holds`).
-- A start runs the files on the disk, unless they are on hold (`history`).
+```
+submit -> read and validate -+- refused -> `_refuse`                   hold, if the files are damaged
+                             +- plain ---> `_apply` -> `_accept`
+                             +- trial ---> `_apply` -> watch -+- passed -> `_accept`
+                                                              +- failed -> `_roll_back`, and hold
+```
+
+A reload applies all files or none. A trial is a reload that is watched for some seconds, and rolled back if
+it does harm. A confirmation overrides a refusal.
+
+A hold keeps an edit from running, also at the next start (`holds`, `history`). An edit that `--rollback` or
+an operator has rolled back gets one too. It ends when each of its files has changed, or with a confirmation.
 
 A signal, `--watch`, the API and the cluster's rollout each submit a request. Requests are served one after
 the other, and a trial belongs to its request. So a rollback removes only the change that was tried.
@@ -26,7 +32,14 @@ from functools import partial
 from typing import Final
 
 from keepalive_py.config.reasons import Reason, ReasonKind
-from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, TrialResult, VersionOrigin
+from keepalive_py.control.reloads import (
+    ChangeTrial,
+    Effect,
+    Reload,
+    ReloadRequest,
+    TrialResult,
+    VersionOrigin,
+)
 from keepalive_py.daemon.reload.edits import Edit
 from keepalive_py.daemon.reload.history import holds_in_force
 from keepalive_py.daemon.reload.holds import BLOCKING, UNDONE, Hold, State
@@ -56,6 +69,14 @@ LOADED_BY_WATCH: Final = "the files were running before this trial, since --watc
 HOST_KINDS: Final = {ReasonKind.BLOCKER, ReasonKind.HOST_LOSS, ReasonKind.BEHAVES_DIFFERENTLY}
 # Stands for the configuration when it could not be read at all.
 NOTHING_READ: Final = LoadedConfig(None, ())
+
+
+def _state_after_refusal(validation: Validation) -> State:
+    if ReasonKind.NEEDS_RESTART in validation.kinds:
+        return State.NEEDS_RESTART
+    if validation.kinds and validation.kinds <= HOST_KINDS:
+        return State.REFUSED_BY_HOST
+    return State.REFUSED
 
 
 class QueuedReload(Reload):
@@ -209,12 +230,7 @@ class LifeCycle:
             await self._hold_store.release(files.capture)
         elif await asyncio.to_thread(is_damaged, self._reloader.options, self._running.loaded, files):
             await self._hold_store.add(await self._new_hold(State.REFUSED, files, validation.refusal))
-        if ReasonKind.NEEDS_RESTART in validation.kinds:
-            await self._set_state(files, State.NEEDS_RESTART)
-        elif validation.kinds and validation.kinds <= HOST_KINDS:
-            await self._set_state(files, State.REFUSED_BY_HOST)
-        else:
-            await self._set_state(files, State.REFUSED)
+        await self._set_state(files, _state_after_refusal(validation))
 
     # ------------------------------------------------------------ requests
 
@@ -310,7 +326,7 @@ class LifeCycle:
                 return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
         return await self._run_trial(reload, request.trial_seconds, loaded, validation)
 
-    # ------------------------------------------------------------ verdicts
+    # ------------------------------------------------------------ validation
 
     async def _read_and_validate(self, reload: QueuedReload) -> tuple[LoadedConfig, Validation]:
         request = reload.request
@@ -421,13 +437,9 @@ class LifeCycle:
         # This hold describes a crash during the trial. A pass ends it, and a failure replaces it.
         crash_hold = await self._new_hold(State.FAILED, files, INTERRUPTED)
 
-        # Collect the effects that earlier trials of this edit have shown, which the operator may accept.
-        earlier = self._hold_store.on(files.capture)
-        if self._last_failure is not None and self._last_failure.edit == crash_hold.edit:
-            earlier.append(self._last_failure)  # the files may have been restored and edited again
-        shown = tuple(dict.fromkeys(effect for hold in earlier for effect in hold.effects))
-        accepted = shown if request.accepts_shown else request.accepted
-        crash_hold = replace(crash_hold, effects=shown)
+        earlier_effects = self._effects_of_earlier_trials(files, crash_hold.edit)
+        accepted = earlier_effects if request.accepts_shown else request.accepted
+        crash_hold = replace(crash_hold, effects=earlier_effects)
 
         await self._hold_store.add(crash_hold)  # before the change, so that a crash leaves the edit on hold
         self.state = State.ON_TRIAL
@@ -445,15 +457,27 @@ class LifeCycle:
 
         result = await self._wait_for_result(trial.watch(seconds, accepted), reload, crash_hold)
         if not result.failure:
-            async with reloader.lock:
-                await self._accept(request, files)
-            log.info("The reload has passed its trial")
-            if reloader.options.watch and not crash_hold.edit:
-                return result._replace(unverified=(LOADED_BY_WATCH, *result.unverified))
-            return result
+            return await self._pass_trial(request, files, crash_hold.edit, result)
         result = result._replace(effects=tuple(dict.fromkeys((*accepted, *result.effects))))
         failed = replace(crash_hold, why=result.failure, effects=result.effects)
         await trial.undo(partial(self._roll_back, files, failed, rollback_target))
+        return result
+
+    def _effects_of_earlier_trials(self, files: LoadedConfig, edit: Edit) -> tuple[Effect, ...]:
+        """Return the harm that earlier trials of this edit have shown, which the operator may accept."""
+        earlier = self._hold_store.on(files.capture)
+        if self._last_failure is not None and self._last_failure.edit == edit:
+            earlier.append(self._last_failure)  # the files may have been restored and edited again
+        return tuple(dict.fromkeys(effect for hold in earlier for effect in hold.effects))
+
+    async def _pass_trial(
+        self, request: ReloadRequest, files: LoadedConfig, edit: Edit, result: TrialResult
+    ) -> TrialResult:
+        async with self._reloader.lock:
+            await self._accept(request, files)
+        log.info("The reload has passed its trial")
+        if self._reloader.options.watch and not edit:
+            return result._replace(unverified=(LOADED_BY_WATCH, *result.unverified))
         return result
 
     async def _begin_trial(self, request: ReloadRequest) -> ChangeTrial:
@@ -487,7 +511,7 @@ class LifeCycle:
         try:
             await asyncio.wait((watching, reload.stopped), return_when=asyncio.FIRST_COMPLETED)
             return reload.stopped.result() if reload.stopped.done() else watching.result()
-        except Exception as error:  # a change without a verdict must not stay
+        except Exception as error:  # a change whose trial has no result must not stay
             log.hold_failure("reload", error)
             return TrialResult(failure=INTERNAL_ERROR)
         finally:
@@ -505,11 +529,12 @@ class LifeCycle:
                 async with self._reloader.changing():
                     await self._reloader.reread_files()
                     files = await self._reloader.load(ReloadRequest())
-                # The edit is reverted if each of its files has the text from before the edit again.
-                if crash_hold.before and not self._hold_store.written(files.capture).lacking(
-                    crash_hold.before
-                ):
+                if self._is_reverted(crash_hold, files):
                     reload.stop_trial("an operator has reverted the edit")
+
+    def _is_reverted(self, hold: Hold, files: LoadedConfig) -> bool:
+        """Return whether each file of the edit has its earlier text again."""
+        return bool(hold.before) and not self._hold_store.written(files.capture).lacking(hold.before)
 
     async def _roll_back(self, files: LoadedConfig, failed: Hold, rollback_target: LoadedConfig) -> None:
         """Roll a failed trial back, and put its edit on hold."""

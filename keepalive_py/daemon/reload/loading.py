@@ -1,8 +1,11 @@
 """Load the configuration: read the files, check them, and find out which scripts may run.
 
-`load` has three steps. `read_recorded` renders a template if there is one, parses, and records a snapshot of
-the texts (the capture). `adapted` applies the command line's options. `vet_on_host` then checks what depends
-on this host: keys, Python functions, scripts, interfaces and files.
+`load` has three steps, each with its section below:
+
+1. `read_recorded` renders a template if there is one, parses, and records a snapshot of the texts
+   (`capture`).
+2. `adapted` applies the command line's options.
+3. `vet_on_host` checks what depends on this host: keys, Python functions, scripts, interfaces and files.
 
 A very large file takes a second, so a reload calls `load` in `disk.run_reader`. Each file is named to `disk`
 (`disk.using`) before it is touched. If the access stalls, `disk` can then give up the reload and say which
@@ -203,6 +206,9 @@ def lacks_main_file(options: Options, recorded: ConfigSnapshot) -> bool:
     return not all(map(os.path.exists, filter(None, (options.template, options.values))))
 
 
+# ------------------------------------------------------------ 1. reading and parsing
+
+
 def read_recorded(
     options: Options, capture: ConfigSnapshot | None, known: KnownBlocks | None, files: Source | None = None
 ) -> tuple[Loaded, ConfigSnapshot]:
@@ -228,6 +234,53 @@ def read_recorded(
         saved = (TemplateError(*mistake).warning() for mistake in capture.warnings)
         loaded = dataclasses.replace(loaded, diagnostics=(*saved, *loaded.diagnostics))
     return loaded, dataclasses.replace(recorder.capture(main, extra, inputs), warnings=warnings)
+
+
+def read(options: Options, known: KnownBlocks | None = None) -> Loaded:
+    """Load without looking at scripts."""
+    source = source_of(options)
+    main = main_of(options, source)
+    return mapped(parse(options, source, main, options.extra_file, known=known), source)
+
+
+def read_with_places(options: Options) -> tuple[Loaded, SettingSources, Callable[[Span], Span]]:
+    """Load with the source of each setting, and a function that maps it to the template."""
+    from keepalive_py.config.tools.provenance import SettingSources
+
+    source = source_of(options)
+    written = SettingSources()
+    loaded = parse(options, source, main_of(options, source), options.extra_file, written)
+    return (
+        mapped(loaded, source),
+        written,
+        source.place if isinstance(source, Rendered) else lambda span: span,
+    )
+
+
+def parse(
+    options: Options,
+    source: Source,
+    main: str,
+    extra: str | None,
+    written: SettingSources | None = None,
+    known: KnownBlocks | None = None,
+) -> Loaded:
+    reading = ReadOptions(
+        config_id=node_of(options),
+        strict_includes=options.all_config,
+        environment=dict(os.environ),
+        random=random_number,
+        directory=os.getcwd(),
+    )
+    loaded = load_config(main, source, reading, REGISTRY, extra, written, known)
+    return loaded if options.checkout is None else require_includes(loaded, CheckoutFiles(options.checkout))
+
+
+def random_number(low: int, high: int) -> int:
+    """Return a number for a random definition."""
+    import random
+
+    return random.randint(low, high)
 
 
 def source_of(options: Options) -> Source:
@@ -279,7 +332,7 @@ def main_directory(options: Options) -> str:
 
 
 def unread_side_file(options: Options, files: Iterable[str]) -> Iterator[str]:
-    """Yield a remark if a side file lies beside the values file, where it is not read. With a template, the
+    """Yield a note if a side file lies beside the values file, where it is not read. With a template, the
     side file is looked for in the template's directory.
     """
     if options.values is None or options.extra_file is not None:
@@ -309,6 +362,17 @@ def mapped(loaded: Loaded, source: Source) -> Loaded:
     return dataclasses.replace(loaded, diagnostics=diagnostics, files=files, watched=watched)
 
 
+# ------------------------------------------------------------ 2. the command line's options
+
+
+def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
+    """Apply the command line's options to a parsed configuration, and check it against this host."""
+    if loaded.config is not None and options.checkout is not None:
+        config = with_programs_of(CheckoutFiles(options.checkout), loaded.config)
+        loaded = dataclasses.replace(loaded, config=config)
+    return vet_on_host(selected(loaded, options))
+
+
 def selected(loaded: Loaded, options: Options) -> Loaded:
     """Remove the parts of the configuration that the command line turns off."""
     # keepalived never reads the file of a real server, so notes about keywords that it lacks are dropped.
@@ -330,20 +394,13 @@ def selected(loaded: Loaded, options: Options) -> Loaded:
     return loaded
 
 
-def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
-    """Apply the command line's options to a parsed configuration, and check it against this host."""
-    if loaded.config is not None and options.checkout is not None:
-        config = with_programs_of(CheckoutFiles(options.checkout), loaded.config)
-        loaded = dataclasses.replace(loaded, config=config)
-    return vet_on_host(selected(loaded, options))
+def without_vrrp(config: Config) -> Config:
+    return dataclasses.replace(
+        config, vrrp_instances={}, vrrp_groups={}, static_addresses=(), static_routes=(), static_rules=()
+    )
 
 
-def vet_again(before: LoadedConfig) -> LoadedConfig:
-    """Return the same configuration with the scripts and keys that can be used now."""
-    assert before.unvetted is not None
-    after = vet_on_host(before.unvetted, before.refused_scripts, before.config)
-    unchanged_fields = ("files", "watched", "begun", "capture", "generation", "instead_of", "why")
-    return dataclasses.replace(after, **{name: getattr(before, name) for name in unchanged_fields})
+# ------------------------------------------------------------ 3. checks against this host
 
 
 def vet_on_host(
@@ -369,6 +426,14 @@ def vet_on_host(
     ready = check_references(ready)
     left_out = (*missing_files(ready.errors), *ready.left_out)
     return dataclasses.replace(ready, left_out=left_out, unvetted=unvetted if left_out else None)
+
+
+def vet_again(before: LoadedConfig) -> LoadedConfig:
+    """Return the same configuration with the scripts and keys that can be used now."""
+    assert before.unvetted is not None
+    after = vet_on_host(before.unvetted, before.refused_scripts, before.config)
+    unchanged_fields = ("files", "watched", "begun", "capture", "generation", "instead_of", "why")
+    return dataclasses.replace(after, **{name: getattr(before, name) for name in unchanged_fields})
 
 
 def missing_files(errors: Iterable[Diagnostic]) -> Iterator[Problem]:
@@ -469,59 +534,6 @@ def script_references(vetting: ScriptChecker, defs: GlobalDefs) -> tuple[Referen
     return tuple(by_name.values())
 
 
-def without_vrrp(config: Config) -> Config:
-    return dataclasses.replace(
-        config, vrrp_instances={}, vrrp_groups={}, static_addresses=(), static_routes=(), static_rules=()
-    )
-
-
-def read(options: Options, known: KnownBlocks | None = None) -> Loaded:
-    """Load without looking at scripts."""
-    source = source_of(options)
-    main = main_of(options, source)
-    return mapped(parse(options, source, main, options.extra_file, known=known), source)
-
-
-def read_with_places(options: Options) -> tuple[Loaded, SettingSources, Callable[[Span], Span]]:
-    """Load with the source of each setting, and a function that maps it to the template."""
-    from keepalive_py.config.tools.provenance import SettingSources
-
-    source = source_of(options)
-    written = SettingSources()
-    loaded = parse(options, source, main_of(options, source), options.extra_file, written)
-    return (
-        mapped(loaded, source),
-        written,
-        source.place if isinstance(source, Rendered) else lambda span: span,
-    )
-
-
-def parse(
-    options: Options,
-    source: Source,
-    main: str,
-    extra: str | None,
-    written: SettingSources | None = None,
-    known: KnownBlocks | None = None,
-) -> Loaded:
-    reading = ReadOptions(
-        config_id=node_of(options),
-        strict_includes=options.all_config,
-        environment=dict(os.environ),
-        random=random_number,
-        directory=os.getcwd(),
-    )
-    loaded = load_config(main, source, reading, REGISTRY, extra, written, known)
-    return loaded if options.checkout is None else require_includes(loaded, CheckoutFiles(options.checkout))
-
-
-def random_number(low: int, high: int) -> int:
-    """Return a number for a random definition."""
-    import random
-
-    return random.randint(low, high)
-
-
 def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> LoadedConfig:
     """Decide which scripts may run, and return the configuration without the others."""
     config = loaded.config
@@ -540,14 +552,14 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
     lacks_default_account = vetting.policy.default is None and any(script.user is None for script in scripts)
     wrong_account = vetting.wrong or lacks_default_account
     return LoadedConfig(
-        vetted,
-        diagnostics,
-        vetting.policy,
-        remarks,
-        disabled,
-        wrong_account,
-        loaded.files,
-        watched,
+        config=vetted,
+        diagnostics=diagnostics,
+        policy=vetting.policy,
+        remarks=remarks,
+        disabled=disabled,
+        wrong_account=wrong_account,
+        files=loaded.files,
+        watched=watched,
         known=loaded.known,
         left_out=tuple(vetting.problems()),
         refused_scripts=vetting.refused(),

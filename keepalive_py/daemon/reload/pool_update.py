@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Collection
 from fnmatch import fnmatchcase
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.daemon.options import Options
@@ -31,6 +31,11 @@ SAVED_TEMPLATE: Final = "a saved generation runs, and its template is unknown: r
 def with_pools(options: Options, loaded: LoadedConfig, load: Load, pools: PoolTexts) -> LoadedConfig:
     """Return the configuration with those of the pools that it accepts. Blocks."""
     return PoolUpdate(options, loaded, load, pools).load() or loaded
+
+
+class _Attempt(NamedTuple):
+    loaded: LoadedConfig | None = None  # None if nothing changes, or the pools are refused
+    refusal: str = ""
 
 
 class PoolUpdate:
@@ -87,9 +92,8 @@ class PoolUpdate:
             pools |= {pool for pool in {*before, *values} if before.get(pool) != values.get(pool)}
         return pools
 
-    def _load_with(self, pools: set[str]) -> tuple[LoadedConfig | None, str]:
-        """Load with the new servers of these pools. Return the result, which is None if nothing changes, and
-        the reason for a refusal or ""."""
+    def _load_with(self, pools: set[str]) -> _Attempt:
+        """Load with the new servers of these pools."""
         running = self._running
         capture = self._with_files(running.capture, pools)
         if capture.inputs is not None and self._options.template is not None:
@@ -99,18 +103,21 @@ class PoolUpdate:
             options = self._options
             result = render_limited(self._options.template, options.values, node_of(options), inputs=inputs)
             if result.error is not None:
-                return None, log.diagnostic_line(result.error)
+                return _Attempt(refusal=log.diagnostic_line(result.error))
             text = encode_text(result.text)
             capture = replace(capture, texts={**capture.texts, capture.main: text}, inputs=result.inputs)
         if capture.texts == running.capture.texts:
-            return None, ""
+            return _Attempt()
         loaded = self._load(self._options, capture, running.known or KnownBlocks())
         # `--max-removals` guards against mistakes in an edit, and does not apply to registered servers.
         if why := validate_reload(replace(self._options, max_removals=None), running, loaded).refusal:
-            return None, why
+            return _Attempt(refusal=why)
+        return _Attempt(self._with_running_origin(loaded))
+
+    def _with_running_origin(self, loaded: LoadedConfig) -> LoadedConfig:
+        """Copy the fields that say when and from where the running configuration was read."""
+        running = self._running
         included = (path for path in loaded.files if is_pool_file(path, self._state_path))
-        # Only the pools have changed, so keep what describes the reading and the origin of the running
-        # configuration.
         return replace(
             loaded,
             files=tuple(dict.fromkeys((*running.files, *included))),
@@ -119,7 +126,7 @@ class PoolUpdate:
             generation=running.generation,
             instead_of=running.instead_of,
             why=running.why,
-        ), ""
+        )
 
     def _with_files(self, capture: ConfigSnapshot, pools: Collection[str]) -> ConfigSnapshot:
         """Return the snapshot with the new files of these pools, as far as it includes them."""

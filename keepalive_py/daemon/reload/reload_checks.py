@@ -129,14 +129,7 @@ def validate_reload(
     if not has_run:
         collected += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_ignored_settings(running, new)))
 
-    # Sort the reasons by the order of `ReasonKind`. An outage never refuses a reload by itself: it only
-    # changes the remedy below.
-    ignored = (ReasonKind.OUTAGE, ReasonKind.BEHAVES_DIFFERENTLY) if has_run else (ReasonKind.OUTAGE,)
-    in_order: list[Reason] = []
-    for kind in ReasonKind:
-        if kind not in ignored:
-            in_order += (reason for reason in collected if reason.kind is kind)
-    reasons = tuple(in_order)
+    reasons = _refusing_reasons(collected, has_run=has_run)
     if not reasons:
         return Validation()
 
@@ -157,11 +150,26 @@ def validate_reload(
     remedy = _remedy(validation.kinds, outages)
     if is_confirmed:
         remedy = f"the last refusal did not show all of this: {remedy}"
-    errors = _new_errors(running, new)
-    refusal = validation.refusal
-    if errors and reasons[0].kind is ReasonKind.LOSS:
-        refusal = f"{len(errors)} new error(s), the first: {refusal}"
-    return Validation(refusal, remedy, reasons=reasons)
+    return Validation(_with_error_count(validation, _new_errors(running, new)), remedy, reasons=reasons)
+
+
+def _refusing_reasons(collected: Sequence[Reason], *, has_run: bool) -> tuple[Reason, ...]:
+    """Return the reasons that refuse a reload, in the order of `ReasonKind`.
+
+    An outage never refuses a reload by itself: it only changes the remedy.
+    """
+    ignored = (ReasonKind.OUTAGE, ReasonKind.BEHAVES_DIFFERENTLY) if has_run else (ReasonKind.OUTAGE,)
+    in_order: list[Reason] = []
+    for kind in ReasonKind:
+        if kind not in ignored:
+            in_order += (reason for reason in collected if reason.kind is kind)
+    return tuple(in_order)
+
+
+def _with_error_count(validation: Validation, errors: Sequence[str]) -> str:
+    if errors and validation.reasons[0].kind is ReasonKind.LOSS:
+        return f"{len(errors)} new error(s), the first: {validation.refusal}"
+    return validation.refusal
 
 
 def _reload_only_reasons(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
@@ -213,7 +221,7 @@ def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> 
 
 
 def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
-    """Return a line for each diagnostic and remark that the running configuration does not have.
+    """Return a line for each diagnostic and note that the running configuration does not have.
 
     The notes of `config.missing_rule`, which ask for a `rule`, are included at every reload until it is set.
     """
@@ -271,7 +279,13 @@ def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]
     yield from map(_with_hint, losses)
     disabled = set(running.disabled)
     yield from (f"a check would be lost: {note}" for note in new.disabled if note not in disabled)
-    # Something that the host lacks is a loss only if the running configuration does not name it too.
+    yield from _missing_on_host(running, new)
+    for where, change in changes_by_absence(running.config, new.config, new.capture.texts, lost_file):
+        yield _with_location(where, change)
+
+
+def _missing_on_host(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+    """Yield what `new` names and the host lacks, unless the running configuration names it too."""
     named = {(reference.kind, reference.name) for reference in running.references}
     for reference in new.references:
         if reference.lack and (reference.kind, reference.name) not in named:
@@ -279,8 +293,6 @@ def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]
             yield _with_location(
                 reference.where, f"the {reference.kind} {reference.name}{user} {reference.lack}"
             )
-    for where, change in changes_by_absence(running.config, new.config, new.capture.texts, lost_file):
-        yield _with_location(where, change)
 
 
 def _has_settings(text: bytes) -> bool:

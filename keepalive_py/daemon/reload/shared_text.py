@@ -1,11 +1,14 @@
 """Loads a version of the shared file: the one configuration file that the cluster distributes to all nodes.
 
-The question is which state of the node's other files goes with it. A new version gets a trial, and is
-combined with the other files as they are on the disk.
+The version has to be combined with the node's other files, which an operator may have edited:
 
-A rollback, and a node that returns to the cluster, get no trial. An untried edit of another file must not be
-applied with them, and a mistake in another file must not block them. So their version is combined with the
-other files as they run now, unless it fits only the files on the disk.
+| the version | trial | the other files are taken |
+|---|---|---|
+| is new | yes | from the disk |
+| is a rollback, or this node returns to the cluster | no | from the running configuration |
+
+Without a trial, an untried edit of another file must not be applied, and a mistake in it must not block the
+version. The disk is then used only if the version is accepted with those edits, and refused without them.
 """
 
 from __future__ import annotations
@@ -39,8 +42,7 @@ OTHER_EDITS: Final = "the cluster has changed the shared file, and has left out 
 class SharedText:
     """Combines one version of the shared file with the node's other files. All methods block.
 
-    `running` is the configuration that runs now. A loss is a setting that would not take effect
-    (`reload_checks`).
+    `running` is the configuration that runs now.
     """
 
     def __init__(
@@ -75,21 +77,15 @@ class SharedText:
         names = self.names_in(files, self._running)
         edit = self._holds.written(files.capture).edit_since(self._holds.written(self._running.capture))
         is_overwritten = self._is_overwritten_in(files)
-        # Use the disk if a trial will test it, or if no other file has been edited.
-        if (self._gets_trial or names.issuperset(edit)) and not is_overwritten:
+        has_other_edits = not names.issuperset(edit)
+        if (self._gets_trial or not has_other_edits) and not is_overwritten:
             return files
         shared_only = self._load_shared_only(files.capture, names)
         if shared_only.config is not None and shared_only.capture.digest == files.capture.digest:
             return files
-        # Also use the disk if the version is refused without the edits of the other files, and accepted with
-        # them.
         is_on_hold = any(hold.state in BLOCKING for hold in self._holds.on(files.capture))
-        if (
-            not is_on_hold
-            and not is_overwritten
-            and not self._would_be_accepted(shared_only)
-            and self._would_be_accepted(files)
-        ):
+        may_use_disk = not is_on_hold and not is_overwritten
+        if may_use_disk and not self._would_be_accepted(shared_only) and self._would_be_accepted(files):
             return files
         if shared_only.config is None:
             return shared_only
@@ -97,7 +93,7 @@ class SharedText:
         return replace(shared_only, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
 
     def has_run(self, loaded: LoadedConfig) -> bool:
-        """Return whether this node has run the same shared file before, with the same losses.
+        """Return whether this node has run the same shared file before, with the same ignored settings.
 
         That is so if no reason against going from the running configuration to `loaded` also applies when
         going from that earlier generation.

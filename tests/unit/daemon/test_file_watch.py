@@ -14,7 +14,8 @@ import pytest
 from until import until
 
 from keepalive_py.daemon.reload import file_watch as watch
-from keepalive_py.daemon.reload.file_watch import TICK, FileWatch
+from keepalive_py.daemon.reload.file_signatures import TICK
+from keepalive_py.daemon.reload.file_watch import FileWatch
 
 QUIET = 0.05
 LONG = 5.0  # a limit, not a wait
