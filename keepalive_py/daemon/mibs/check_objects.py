@@ -43,6 +43,10 @@ from keepalive_py.wire.agentx import UINT32, Oid, Type
 
 SERVICE_ENTRY = (*CHECK, 3, 1)
 SERVER_ENTRY = (*CHECK, 4, 1)
+GROUP_ENTRY = (*CHECK, 1, 1)
+GROUP_MEMBER_ENTRY = (*CHECK, 2, 1)
+SYNC_DAEMON_ROOT = (*CHECK, 6)
+TIMEOUTS_ROOT = (*CHECK, 7)
 WEIGHT: Final = 7  # the column of a real server that SET can change
 SCHEDULERS: Final = {
     name: number
@@ -50,6 +54,7 @@ SCHEDULERS: Final = {
         ("rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "sed", "nq", "fo", "ovf", "mh", "twos"), 1
     )
 }
+MICROSECONDS: Final = 10**6  # in a second
 OTHER_SCHEDULER: Final = 99
 PROTOCOLS: Final = {"TCP": 1, "UDP": 2, "SCTP": 3}
 NO_PROTOCOL: Final = 4
@@ -81,7 +86,7 @@ class Service:
     def default(self, name: str, otherwise: float = 0, scale: int = 1) -> int:
         """Return a default that the virtual server gives its checks and servers, times `scale`.
 
-        A `scale` of 10**6 gives microseconds. Rounding first keeps a float error from lowering the result by
+        Rounding first keeps a float error from lowering the result by
         one.
         """
         return int(round(dict(self.vs.defaults).get(name, otherwise) * scale, 3))
@@ -232,9 +237,9 @@ SERVICES: Final[Columns[Service]] = {
     62: (INTEGER, lambda row: row.has_flag("SCHED1", "mh")),
     63: (INTEGER, lambda row: row.has_flag("SCHED2", "mh")),
     64: (GAUGE, lambda row: round(row.vs.delay_loop * 1e6)),
-    65: (GAUGE, lambda row: row.default("delay_before_retry", 0, 10**6)),
-    66: (GAUGE, lambda row: row.default("warmup", 0, 10**6)),
-    67: (GAUGE, lambda row: row.default("connect_timeout", 5, 10**6)),
+    65: (GAUGE, lambda row: row.default("delay_before_retry", 0, MICROSECONDS)),
+    66: (GAUGE, lambda row: row.default("warmup", 0, MICROSECONDS)),
+    67: (GAUGE, lambda row: row.default("connect_timeout", 5, MICROSECONDS)),
     **_tunnel_columns(68, lambda row: row.vs),
     71: (STRING, lambda row: row.vs.snmp_name),
 }
@@ -264,10 +269,10 @@ SERVERS: Final[Columns[Server]] = {
     45: (GAUGE, _check_setting("warmup")),
     46: (GAUGE, _check_setting("delay_loop")),
     47: (INTEGER, _from_server_state(lambda state: truth(state.rs.smtp_alert))),
-    48: (GAUGE, _check_setting("delay_before_retry", 10**6)),
-    49: (GAUGE, _check_setting("warmup", 10**6)),
-    50: (GAUGE, _check_setting("delay_loop", 10**6)),
-    51: (GAUGE, _check_setting("connect_timeout", 10**6)),
+    48: (GAUGE, _check_setting("delay_before_retry", MICROSECONDS)),
+    49: (GAUGE, _check_setting("warmup", MICROSECONDS)),
+    50: (GAUGE, _check_setting("delay_loop", MICROSECONDS)),
+    51: (GAUGE, _check_setting("connect_timeout", MICROSECONDS)),
     **_tunnel_columns(52, lambda row: row.config),
     55: (STRING, _from_server_state(lambda state: state.rs.snmp_name)),
 }
@@ -329,10 +334,10 @@ async def check_columns(context: SnapshotContext, set_weight: Setter) -> list[Co
             servers[number, server_number] = server
             await time_slice.checkpoint()
     return [
-        *table((*CHECK, 1, 1), numbered(groups), {2: (STRING, str)}),
-        *table((*CHECK, 2, 1), nested(map(_members, groups.values())), MEMBERS),
+        *table(GROUP_ENTRY, numbered(groups), {2: (STRING, str)}),
+        *table(GROUP_MEMBER_ENTRY, nested(map(_members, groups.values())), MEMBERS),
         *table(SERVICE_ENTRY, services, SERVICES),
         *table(SERVER_ENTRY, servers, SERVERS, {WEIGHT: set_weight}),
-        *table((*CHECK, 6), {SCALAR: defs}, SYNC_DAEMON),
-        *table((*CHECK, 7), {SCALAR: defs}, TIMEOUTS),
+        *table(SYNC_DAEMON_ROOT, {SCALAR: defs}, SYNC_DAEMON),
+        *table(TIMEOUTS_ROOT, {SCALAR: defs}, TIMEOUTS),
     ]

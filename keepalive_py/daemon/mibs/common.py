@@ -22,11 +22,14 @@ INTEGER = Type.INTEGER
 STRING = Type.STRING
 GAUGE = Type.GAUGE
 SCALAR: Final[Oid] = (0,)  # the index of an object that is in no table
+# The two values of a TruthValue.
+TRUE: Final = 1
+FALSE: Final = 2
 
 
 def truth(value: object) -> int:
-    """Encode a TruthValue: 1 is true, and 2 is false."""
-    return 1 if value else 2
+    """Encode a TruthValue."""
+    return TRUE if value else FALSE
 
 
 def address_type(address: Address | None) -> int | None:

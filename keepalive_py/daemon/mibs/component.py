@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterable, Sequence
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.global_defs.monitoring import SNMP_PARTS
@@ -22,7 +22,7 @@ from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.mibs import rfc_objects as rfc
 from keepalive_py.daemon.mibs import traps
 from keepalive_py.daemon.mibs.check_objects import Server, Service, check_columns
-from keepalive_py.daemon.mibs.common import CHECK, GLOBAL, SCALAR, VRRP
+from keepalive_py.daemon.mibs.common import CHECK, FALSE, GLOBAL, SCALAR, TRUE, VRRP
 from keepalive_py.daemon.mibs.global_objects import GLOBALS, ROUTER_ID, global_columns
 from keepalive_py.daemon.mibs.route_objects import route_columns
 from keepalive_py.daemon.mibs.vrrp_objects import PREEMPT, PRIORITY, vrrp_columns
@@ -52,6 +52,22 @@ VRRP_TIMEOUT: Final = 3.0  # s
 AUTHOR: Final = "snmp"  # the author of the overrides that SET creates
 
 
+class AgentSettings(NamedTuple):
+    """The settings whose change restarts the subagent."""
+
+    socket: str
+    parts: frozenset[str]
+    counter_age: float
+
+
+def _allowed_priorities(row: Instance) -> Sequence[int]:
+    return () if row.router.is_owner else range(1, OWNER_PRIORITY)  # the address owner's priority is fixed
+
+
+def _allowed_preempt_values(row: Instance) -> Sequence[int]:
+    return (TRUE,) if row.router.is_owner else (TRUE, FALSE)  # the address owner always preempts
+
+
 class SnmpComponent(Component):
     """Runs the AgentX subagent while a part is enabled, and restarts it when its settings change."""
 
@@ -64,8 +80,7 @@ class SnmpComponent(Component):
         self._config = context.config
         self._agent: Subagent | None = None
         self._parts: frozenset[str] = frozenset()
-        # The settings with which the agent was started; None before the first `prepare`.
-        self._agent_settings: object = None
+        self._agent_settings: AgentSettings | None = None  # None before the first `prepare`
         # The VRRP instances for traps. Those that a reload has just deleted stay, for their last trap.
         self._instances: dict[str, VrrpInstance] = {}
         self._services_by_name: dict[
@@ -96,8 +111,9 @@ class SnmpComponent(Component):
         ages = defs.snmp_vs_stats_update_interval, defs.snmp_rs_stats_update_interval
         # One read gives the counters of services and servers, so they are cached for the shorter interval.
         counter_age = min(age for age in ages if age)
-        if (socket, parts, counter_age) != self._agent_settings:
-            self._agent_settings = socket, parts, counter_age
+        settings = AgentSettings(socket, parts, counter_age)
+        if settings != self._agent_settings:
+            self._agent_settings = settings
             await self.close(keep_table=True)
             if parts:
                 self._agent = Subagent(socket, self._subtrees(counter_age))
@@ -157,13 +173,9 @@ class SnmpComponent(Component):
         raise KeepaliveError("the VRRP process does not answer")
 
     async def _read_vrrp(self) -> list[Column]:
-        # Each setter gets a function that returns the allowed values. The owner of the addresses has a fixed
-        # priority, and always preempts (1 is true, 2 is false).
         setters = {
-            PRIORITY: Setter(
-                lambda row: () if row.router.is_owner else range(1, OWNER_PRIORITY), self._set_priority
-            ),
-            PREEMPT: Setter(lambda row: (1,) if row.router.is_owner else (1, 2), self._set_preempt),
+            PRIORITY: Setter(_allowed_priorities, self._set_priority),
+            PREEMPT: Setter(_allowed_preempt_values, self._set_preempt),
         }
         state = await self._read_state()
         return [*vrrp_columns(state, setters), *route_columns(state)]
@@ -231,8 +243,8 @@ class SnmpComponent(Component):
         self._clear_cache(except_root=CHECK)
 
     async def _set_preempt(self, row: Instance, value: int) -> None:
-        self._vrrp.adjust(row.router.name, preempt=value == 1)
-        change = "enabled" if value == 1 else "disabled"
+        self._vrrp.adjust(row.router.name, preempt=value == TRUE)
+        change = "enabled" if value == TRUE else "disabled"
         log.info(f"({row.router.name}) preemption {change} by SNMP", instance=row.router.name)
         self._clear_cache(except_root=CHECK)
 
@@ -275,8 +287,10 @@ class SnmpComponent(Component):
         ):
             for trap in traps.of_refusal(message.error, message.address, self._parts):
                 self._agent.send_trap(*trap)
-        if not isinstance(message, messages.StateChanged):
-            return
+        if isinstance(message, messages.StateChanged):
+            self._on_instance_state(message)
+
+    def _on_instance_state(self, message: messages.StateChanged) -> None:
         name = message.instance
         if message.state in ("BACKUP", "MASTER"):
             self._up_since.setdefault(name, time.monotonic())

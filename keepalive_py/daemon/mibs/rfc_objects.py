@@ -21,7 +21,13 @@ from keepalive_py.wire.agentx import Oid, Type
 V2 = (1, 3, 6, 1, 2, 1, 68)
 V3 = (1, 3, 6, 1, 2, 1, 207)
 V2_ENTRY = (*V2, 1, 3, 1)
+V2_OPERATIONS_ROOT = (*V2, 1)
+V2_ADDRESS_ENTRY = (*V2, 1, 4, 1)
+V2_STATISTICS_ROOT = (*V2, 2)
+V2_STATISTICS_ENTRY = (*V2, 2, 4, 1)
 V3_ENTRY = (*V3, 1, 1, 1, 1)
+V3_ADDRESS_ENTRY = (*V3, 1, 1, 2, 1)
+V3_STATISTICS_ROOT = (*V3, 1, 2)
 V3_STATISTICS_ENTRY = (*V3, 1, 2, 5, 1)
 STATES: Final = {"INIT": 1, "FAULT": 1, "BACKUP": 2, "MASTER": 3}
 ACTIVE: Final = 1  # RowStatus
@@ -164,11 +170,11 @@ def v2_columns(all_routers: list[Router], errors: Mapping[str, int], sends_traps
     counters = {number: _count(Type.COUNTER32, name) for number, name in enumerate(V2_COUNTERS, 1)}
     return [
         # Two scalars: the version of VRRP, which is 2, and whether traps are sent.
-        *table((*V2, 1), {SCALAR: sends_traps}, {1: (INTEGER, lambda _: 2), 2: (INTEGER, truth)}),
+        *table(V2_OPERATIONS_ROOT, {SCALAR: sends_traps}, {1: (INTEGER, lambda _: 2), 2: (INTEGER, truth)}),
         *table(V2_ENTRY, rows, V2_ROUTERS),
-        *_addresses((*V2, 1, 4, 1), rows),
-        *_errors((*V2, 2), Type.COUNTER32, errors),
-        *table((*V2, 2, 4, 1), rows, counters),
+        *_addresses(V2_ADDRESS_ENTRY, rows),
+        *_errors(V2_STATISTICS_ROOT, Type.COUNTER32, errors),
+        *table(V2_STATISTICS_ENTRY, rows, counters),
     ]
 
 
@@ -176,7 +182,7 @@ def v3_columns(all_routers: list[Router], errors: Mapping[str, int]) -> list[Col
     rows = {row.v3_index: row for row in all_routers}
     return [
         *table(V3_ENTRY, rows, V3_ROUTERS),
-        *_addresses((*V3, 1, 1, 2, 1), rows),
-        *_errors((*V3, 1, 2), Type.COUNTER64, errors),
+        *_addresses(V3_ADDRESS_ENTRY, rows),
+        *_errors(V3_STATISTICS_ROOT, Type.COUNTER64, errors),
         *table(V3_STATISTICS_ENTRY, rows, V3_STATISTICS),
     ]

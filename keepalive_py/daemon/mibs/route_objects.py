@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
-from keepalive_py.config.blocks.vrrp.routes import LOCKABLE, TIMES
+from keepalive_py.config.blocks.vrrp.routes import LOCKABLE, TIME_METRICS
 from keepalive_py.daemon.mibs.common import GAUGE, INTEGER, STRING, VRRP, address_type, truth
 from keepalive_py.daemon.mibs.vrrp_objects import SCOPES, links_of
 from keepalive_py.net import Family
@@ -18,6 +18,9 @@ from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.dumps.instance import instances
 from keepalive_py.wire.agentx import UINT32, Oid
 
+ROUTE_ENTRY = (*VRRP, 7, 1)
+RULE_ENTRY = (*VRRP, 8, 1)
+NEXT_HOP_ENTRY = (*VRRP, 11, 1)
 # The kernel's numbers of routing tables and scopes.
 TABLES: Final = {"default": 253, "main": 254, "local": 255}
 SCOPE_NUMBERS: Final = {"global": 0, "universe": 0, "site": 200, "link": 253, "host": 254}
@@ -85,8 +88,8 @@ def _metric_columns(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row],
             return None
         return truth(row.values.get("lock", 0) & (1 << LOCKABLE[name]))
 
-    # Metrics that are times are stored in the kernel's units, and TIMES has their factors.
-    yield METRICS[name], (GAUGE, _converted_attribute(name, lambda value: value // TIMES.get(name, 1)))
+    # Metrics that are times are stored in the kernel's units, and TIME_METRICS has their factors.
+    yield METRICS[name], (GAUGE, _converted_attribute(name, lambda value: value // TIME_METRICS.get(name, 1)))
     if name in LOCKS:
         yield METRICS[name] + 1, (INTEGER, is_locked)
 
@@ -219,7 +222,7 @@ def route_columns(state: State) -> list[Column]:
         for number, rule in enumerate(its_rules, 1):
             rules[owner, number] = Row(rule, dict(rule.attributes), {}, (name, rule.text) in present)
     return [
-        *table((*VRRP, 7, 1), routes, ROUTES),
-        *table((*VRRP, 8, 1), rules, RULES),
-        *table((*VRRP, 11, 1), hops, HOPS),
+        *table(ROUTE_ENTRY, routes, ROUTES),
+        *table(RULE_ENTRY, rules, RULES),
+        *table(NEXT_HOP_ENTRY, hops, HOPS),
     ]

@@ -1,8 +1,7 @@
 """Builds the SNMP traps, each as its OID and its variables. `component` sends them.
 
-The traps of keepalived's MIB name their columns without the index of a row. In a call such as
-`variables(SERVICE_ENTRY, SERVICES, service, 22)`, the numbers are keys of the given table, here SERVICES. The
-tables are in `check_objects`, `vrrp_objects` and `rfc_objects`.
+The traps of keepalived's MIB name their columns without the index of a row. The tables are in
+`check_objects`, `vrrp_objects` and `rfc_objects`.
 """
 
 from __future__ import annotations
@@ -29,45 +28,87 @@ from keepalive_py.wire.agentx import Oid, Type, Variable
 
 Trap = tuple[Oid, list[Variable]]
 
+GROUP_STATE_TRAP = (*VRRP, 10, 0, 1)
+INSTANCE_STATE_TRAP = (*VRRP, 10, 0, 2)
+SERVER_STATE_TRAP = (*CHECK, 5, 0, 1)
+QUORUM_STATE_TRAP = (*CHECK, 5, 0, 2)
+V2_NEW_MASTER_TRAP = (*rfc.V2, 0, 1)
+V2_AUTH_FAILURE_TRAP = (*rfc.V2, 0, 2)
+V3_NEW_MASTER_TRAP = (*rfc.V3, 0, 1)
+V3_PROTOCOL_ERROR_TRAP = (*rfc.V3, 0, 2)
+V2_PACKET_SOURCE = (*rfc.V2, 1, 5, 0)
+V2_AUTH_ERROR_TYPE = (*rfc.V2, 1, 6, 0)
+
+# The numbers of the columns that traps carry.
+NAME = 2  # of a sync group or an instance
+GROUP_STATE = 3
+INSTANCE_STATE = 4
+INSTANCE_INITIAL_STATE = 5
+V2_MASTER_ADDRESS = 7
+V3_MASTER_ADDRESS = 3
+V3_MASTER_REASON = 2
+V3_ERROR_REASON = 6
+SERVICE_TYPE = 2
+SERVICE_GROUP_AND_FWMARK = (3, 4)
+SERVICE_ENDPOINT = (5, 6, 7)  # address type, address and port
+SERVICE_PROTOCOL = 8
+SERVERS_TOTAL = 20
+SERVERS_UP = 21
+QUORUM = 22
+QUORUM_STATUS = 23
+SERVER_ENDPOINT = (3, 4, 5)  # address type, address and port
+SERVER_STATUS = 6
+
 SERVER_EVENTS = (events.ServerUp, events.ServerDown, events.ServerWithdrawn)
 AUTHENTICATION_ERRORS = {"invalid_authtype": 1, "authtype_mismatch": 2, "auth_failure": 3}
 QUORUM_STATES = {events.QuorumGained: 1, events.QuorumLost: 2, events.ServiceWithdrawn: 3}
 
 
 def _name(entry: Oid, name: str) -> Variable:
-    """Return the variable with the name of a sync group or an instance, which is column 2 of both tables."""
-    return Variable((*entry, 2), STRING, as_utf8(name))
+    """Return the variable with the name of a sync group or an instance."""
+    return Variable((*entry, NAME), STRING, as_utf8(name))
 
 
 def of_group(name: str, state: str) -> Trap:
-    return (*VRRP, 10, 0, 1), [_name(GROUP_ENTRY, name), Variable((*GROUP_ENTRY, 3), INTEGER, STATES[state])]
+    return GROUP_STATE_TRAP, [
+        _name(GROUP_ENTRY, name),
+        Variable((*GROUP_ENTRY, GROUP_STATE), INTEGER, STATES[state]),
+    ]
 
 
 def of_instance(block: VrrpInstance, state: str) -> Trap:
-    return (*VRRP, 10, 0, 2), [
+    return INSTANCE_STATE_TRAP, [
         _name(INSTANCE_ENTRY, block.name),
-        Variable((*INSTANCE_ENTRY, 4), INTEGER, STATES[state]),
-        Variable((*INSTANCE_ENTRY, 5), INTEGER, initial_state(block)),
+        Variable((*INSTANCE_ENTRY, INSTANCE_STATE), INTEGER, STATES[state]),
+        Variable((*INSTANCE_ENTRY, INSTANCE_INITIAL_STATE), INTEGER, initial_state(block)),
     ]
 
 
 def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
     if "rfcv2" in parts and row.instance.router.version == 2:
-        address = variables(rfc.V2_ENTRY, rfc.V2_ROUTERS, row, 7, index=row.v2_index)
-        yield (*rfc.V2, 0, 1), list(address)
+        address = variables(rfc.V2_ENTRY, rfc.V2_ROUTERS, row, V2_MASTER_ADDRESS, index=row.v2_index)
+        yield V2_NEW_MASTER_TRAP, list(address)
     if "rfcv3" in parts:
-        address = variables(rfc.V3_ENTRY, rfc.V3_ROUTERS, row, 3, index=row.v3_index)
-        reason = variables(rfc.V3_STATISTICS_ENTRY, rfc.V3_STATISTICS, row, 2, index=row.v3_index)
-        yield (*rfc.V3, 0, 1), [*address, *reason]
+        address = variables(rfc.V3_ENTRY, rfc.V3_ROUTERS, row, V3_MASTER_ADDRESS, index=row.v3_index)
+        reason = variables(
+            rfc.V3_STATISTICS_ENTRY, rfc.V3_STATISTICS, row, V3_MASTER_REASON, index=row.v3_index
+        )
+        yield V3_NEW_MASTER_TRAP, [*address, *reason]
 
 
 def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap]:
     """Yield the traps for a refused advert. The trap of RFC 2787 exists only for an IPv4 sender."""
     if "rfcv2" in parts and error in AUTHENTICATION_ERRORS and ":" not in sender:
-        source = Variable((*rfc.V2, 1, 5, 0), Type.IP_ADDRESS, ip_address(sender).packed)
-        yield (*rfc.V2, 0, 2), [source, Variable((*rfc.V2, 1, 6, 0), INTEGER, AUTHENTICATION_ERRORS[error])]
+        source = Variable(V2_PACKET_SOURCE, Type.IP_ADDRESS, ip_address(sender).packed)
+        yield (
+            V2_AUTH_FAILURE_TRAP,
+            [source, Variable(V2_AUTH_ERROR_TYPE, INTEGER, AUTHENTICATION_ERRORS[error])],
+        )
     if "rfcv3" in parts and error in rfc.PROTOCOL_ERRORS:
-        yield (*rfc.V3, 0, 2), [Variable((*rfc.V3_STATISTICS_ENTRY, 6), INTEGER, rfc.PROTOCOL_ERRORS[error])]
+        yield (
+            V3_PROTOCOL_ERROR_TRAP,
+            [Variable((*rfc.V3_STATISTICS_ENTRY, V3_ERROR_REASON), INTEGER, rfc.PROTOCOL_ERRORS[error])],
+        )
 
 
 def has_trap(event: events.Event) -> bool:
@@ -78,16 +119,15 @@ def has_trap(event: events.Event) -> bool:
 
 def of_event(event: events.Event, service: Service) -> Trap:
     """Return the trap for a change of a real server's state, or of a quorum."""
-    # The service's type, then its address and port, or its group and firewall mark, and then its protocol.
-    location_columns = (5, 6, 7) if service.vs.endpoint else (3, 4)
-    identity = variables(SERVICE_ENTRY, SERVICES, service, 2, *location_columns, 8)
-    counts = variables(SERVICE_ENTRY, SERVICES, service, 21, 20)  # the servers that are up, and all servers
+    location_columns = SERVICE_ENDPOINT if service.vs.endpoint else SERVICE_GROUP_AND_FWMARK
+    identity = variables(SERVICE_ENTRY, SERVICES, service, SERVICE_TYPE, *location_columns, SERVICE_PROTOCOL)
+    counts = variables(SERVICE_ENTRY, SERVICES, service, SERVERS_UP, SERVERS_TOTAL)
     if isinstance(event, events.ServerEvent):
         # Only columns from the configuration are read, so the row needs no state.
         server_row = Server(service, event.rs, None)
-        server = variables(SERVER_ENTRY, SERVERS, server_row, 3, 4, 5)  # address type, address and port
-        status = Variable((*SERVER_ENTRY, 6), INTEGER, truth(isinstance(event, events.ServerUp)))
-        return (*CHECK, 5, 0, 1), [*server, status, *identity, *counts]
-    status = Variable((*SERVICE_ENTRY, 23), INTEGER, QUORUM_STATES[type(event)])
-    quorum = variables(SERVICE_ENTRY, SERVICES, service, 22)
-    return (*CHECK, 5, 0, 2), [*identity, status, *quorum, *counts]
+        server = variables(SERVER_ENTRY, SERVERS, server_row, *SERVER_ENDPOINT)
+        status = Variable((*SERVER_ENTRY, SERVER_STATUS), INTEGER, truth(isinstance(event, events.ServerUp)))
+        return SERVER_STATE_TRAP, [*server, status, *identity, *counts]
+    status = Variable((*SERVICE_ENTRY, QUORUM_STATUS), INTEGER, QUORUM_STATES[type(event)])
+    quorum = variables(SERVICE_ENTRY, SERVICES, service, QUORUM)
+    return QUORUM_STATE_TRAP, [*identity, status, *quorum, *counts]

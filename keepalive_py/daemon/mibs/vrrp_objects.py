@@ -32,6 +32,12 @@ Links = Mapping[str, Mapping[str, Any]]
 
 GROUP_ENTRY = (*VRRP, 1, 1)
 INSTANCE_ENTRY = (*VRRP, 3, 1)
+GROUP_MEMBER_ENTRY = (*VRRP, 2, 1)
+ADDRESS_ENTRY = (*VRRP, 6, 1)
+SCRIPT_ENTRY = (*VRRP, 9, 1)
+FILE_ENTRY = (*VRRP, 13, 1)
+BFD_ENTRY = (*VRRP, 18, 1)
+PROCESS_ENTRY = (*VRRP, 21, 1)
 # The columns of an instance that SET can change.
 PRIORITY = 7
 PREEMPT = 13
@@ -39,12 +45,23 @@ STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 5, "DE
 # The kernel's scopes (global, site, link, host) as values of InetScopeType.
 SCOPES: Final = {0: 14, 200: 5, 253: 2, 254: 1}
 PARAMETER_MATCHES: Final = {None: 0, "exact": 1, "partial": 2, "initial": 3}
-# For each kind of tracked thing: the number of the instances' table, the number of the sync groups' table,
-# and the column of the name in both.
+
+
+class TrackTables(NamedTuple):
+    """Where the MIB has the `track_*` lines of one kind."""
+
+    instance_table: int
+    group_table: int
+    name_column: int  # in both tables; the weight and `reverse` follow it
+
+
 TRACKED: Final = {
-    "interface": (4, 14, 1), "script": (5, 15, 2), "file": (12, 16, 2), "bfd": (17, 19, 2),
-    "process": (20, 22, 2),
-}  # fmt: skip
+    "interface": TrackTables(instance_table=4, group_table=14, name_column=1),
+    "script": TrackTables(instance_table=5, group_table=15, name_column=2),
+    "file": TrackTables(instance_table=12, group_table=16, name_column=2),
+    "bfd": TrackTables(instance_table=17, group_table=19, name_column=2),
+    "process": TrackTables(instance_table=20, group_table=22, name_column=2),
+}
 
 
 class AddressRow(NamedTuple):
@@ -149,7 +166,7 @@ def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
         addresses[0, number] = AddressRow(line, links.get(line.interface or default, {}), False)
     return [
         *table(INSTANCE_ENTRY, numbered(all_instances), INSTANCES, setters),
-        *table((*VRRP, 6, 1), addresses, ADDRESSES),
+        *table(ADDRESS_ENTRY, addresses, ADDRESSES),
         *_group_columns(state),
         *_track_line_columns(state, all_instances),
         *_tracker_columns(state),
@@ -187,7 +204,9 @@ def _group_columns(state: State) -> list[Column]:
     }
     return [
         *table(GROUP_ENTRY, numbered(_sync_groups(state)), columns),
-        *table((*VRRP, 2, 1), nested(group.members for group in state.settings.groups), {2: (STRING, str)}),
+        *table(
+            GROUP_MEMBER_ENTRY, nested(group.members for group in state.settings.groups), {2: (STRING, str)}
+        ),
     ]
 
 
@@ -221,7 +240,7 @@ def _tracker_columns(state: State) -> Iterator[Column]:
     """Yield the tables of the scripts, files, BFD instances and processes that can be tracked."""
     config = state.config
     values = state.values
-    yield from table((*VRRP, 9, 1), numbered(config.vrrp_scripts.values()), {
+    yield from table(SCRIPT_ENTRY, numbered(config.vrrp_scripts.values()), {
         2: (STRING, lambda row: row.name),
         3: (STRING, lambda row: quoted(row.script)),
         4: (INTEGER, lambda row: row.interval),
@@ -233,20 +252,20 @@ def _tracker_columns(state: State) -> Iterator[Column]:
         9: (INTEGER, lambda row: truth(row.reverse)),
     })  # fmt: skip
     files = (file for file in config.track_files.values() if ("file", file.name) in values)
-    yield from table((*VRRP, 13, 1), numbered(files), {
+    yield from table(FILE_ENTRY, numbered(files), {
         2: (STRING, lambda row: row.name),
         3: (STRING, lambda row: row.path),
         4: (INTEGER, lambda row: values["file", row.name]),
         5: (INTEGER, lambda row: row.weight),
         6: (INTEGER, lambda row: truth(row.reverse)),
     })  # fmt: skip
-    yield from table((*VRRP, 18, 1), numbered(config.bfd_instances.values()), {
+    yield from table(BFD_ENTRY, numbered(config.bfd_instances.values()), {
         2: (STRING, lambda row: row.name),
         3: (INTEGER, lambda row: values.get(("bfd", row.name))),
         4: (INTEGER, lambda row: row.weight),
         5: (INTEGER, lambda row: truth(row.reverse)),
     })  # fmt: skip
-    yield from table((*VRRP, 21, 1), numbered(config.vrrp_processes.values()), {
+    yield from table(PROCESS_ENTRY, numbered(config.vrrp_processes.values()), {
         2: (STRING, lambda row: row.name),
         3: (STRING, lambda row: row.process),
         4: (STRING, lambda row: " ".join(row.arguments) or None),
