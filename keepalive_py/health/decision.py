@@ -5,8 +5,7 @@ The decision has four stages:
 1. Exclusions. A server can serve unless one of these excludes it: an access list of its service that cannot
    be installed, an operator's override, its removal from a dynamic pool, its checks, flap damping, an
    ejection (its clients fail), or a weight of 0. Each cause is one attribute, which one module sets.
-2. The minimum. depool_threshold keeps some failed primary servers in the pool. Such a server is called *held*
-   (`ServerState.kept_despite_failure`) or *kept* (`State.KEPT`, `ServiceState.kept`).
+2. The minimum. depool_threshold keeps some failed primary servers in the pool.
 3. The tier, which is the group of servers that gets new connections. In order of preference: the primaries,
    the backups, the failed primaries that were kept, and the sorry server.
 4. The weight. An override's weight takes precedence. Otherwise it is the configured weight as changed by
@@ -81,7 +80,8 @@ def tier_of(service: ServiceState) -> Tier:
     lacks_primaries = not service.quorum_up or service.primaries + service.kept == 0
     wants_sorry = lacks_primaries and _has_sorry_server(service)
     if service.backups:
-        if (service.size - service.primaries) * 100 >= vs.failover_threshold * service.size:
+        unusable_primaries = service.size - service.primaries
+        if unusable_primaries * 100 >= vs.failover_threshold * service.size:
             return Tier.BACKUP
         if service.kept or wants_sorry:
             return Tier.BOTH
@@ -124,24 +124,24 @@ def before_override(service: ServiceState, server: ServerState, tier: Tier) -> S
         # A failed member of a dynamic pool may be shutting down, so it keeps its connections.
         if server.finishing_since is not None:
             return State.DOWN, _idle_weight(service, inhibits=True)
-        state = State.DOWN
-    elif rs.awaits_dns:
+        return State.DOWN, _idle_weight(service, inhibits=rs.inhibit_on_failure)
+    if rs.awaits_dns:
         return State.WAITING, None
-    elif server.suppressed and not server.failed:
-        state = State.SUPPRESSED
-    elif tier is Tier.SORRY and service.quorum_up:
+    if server.suppressed and not server.failed:
+        return State.SUPPRESSED, _idle_weight(service, inhibits=rs.inhibit_on_failure)
+    if tier is Tier.SORRY and service.quorum_up:
         # The quorum is up, but no primary is usable, as when all are drained. Weight 0 keeps the connections.
         return State.WAITING, 0
-    elif tier is Tier.SORRY:
-        state = State.WAITING
-    elif server.ejection is not None:
+    if tier is Tier.SORRY:
+        return State.WAITING, _idle_weight(service, inhibits=rs.inhibit_on_failure)
+    if server.ejection is not None:
         return State.EJECTED, 0
-    elif tier is (Tier.PRIMARY if rs.is_backup else Tier.BACKUP):
+    other_tier = Tier.PRIMARY if rs.is_backup else Tier.BACKUP
+    if tier is other_tier:
         # A server on standby keeps its TCP connections. UDP flows would never end, so it leaves the table.
         return State.STANDBY, None if service.is_udp else 0
-    else:
-        return State.KEPT if server.failed else State.UP, scaled_weight(server)
-    return state, _idle_weight(service, inhibits=rs.inhibit_on_failure)
+    state = State.KEPT if server.failed else State.UP
+    return state, scaled_weight(server)
 
 
 def scaled_weight(server: ServerState) -> int:
@@ -165,16 +165,15 @@ def decide(service: ServiceState) -> Decision:
         state, weight = state_and_weight(service, server, tier)
         weights.append(weight)
         if not weight:
-            # Persistent clients must leave a server that is drained, on standby or leaving its pool. They
-            # must also leave a server with weight 0 that is a backup, that backups replace, or that has
-            # failed and only finishes its connections.
-            ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
-            ends_persistence |= weight == 0 and (tier.has_backups or server.rs.is_backup)
-            ends_persistence |= weight == 0 and server.finishing_since is not None
-            has_failed = vs.observe_clients and state in (State.EJECTED, State.DOWN)
-            ejects |= weight == 0 and has_failed
-            keeps_persistence |= weight == 0 and not has_failed
             diverts |= server.override is not None and state is not State.DISABLED
+            ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
+        if weight == 0:  # still in the table, so persistent clients would keep coming
+            is_finishing = server.finishing_since is not None
+            ends_persistence |= tier.has_backups or server.rs.is_backup or is_finishing
+            if vs.observe_clients and state in (State.EJECTED, State.DOWN):
+                ejects = True
+            else:
+                keeps_persistence = True
     diverts |= ends_persistence or ejects
     return Decision(weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence)
 

@@ -126,18 +126,12 @@ def paired(old: Iterable[T], key: Callable[[T], Hashable], keys: Iterable[Hashab
 
 
 class _DeferredReports(NamedTuple):
-    """What the first pass leaves for the second pass to report.
+    """What the first pass leaves for the second pass to report."""
 
-    - `kept`: the servers that are kept, each with its weight before the reload.
-    - `added`: the new servers.
-    - `down`: the servers that went down, and that depool_threshold may still keep in the pool.
-    - `members`: the new lines of the group.
-    """
-
-    kept: list[tuple[ServerState, int]]
+    old_weights: list[tuple[ServerState, int]]  # of the servers whose configuration was replaced
     added: list[ServerState]
-    down: list[ServerState]
-    members: list[GroupMember]
+    went_down: list[ServerState]  # depool_threshold may still keep them in the pool
+    added_members: list[GroupMember]  # the new lines of the group
 
 
 def _first_pass(
@@ -150,7 +144,7 @@ def _first_pass(
     members = members_of(vs, context.config)
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
-    deferred = _DeferredReports(kept=[], added=[], down=[], members=added_members)
+    deferred = _DeferredReports(old_weights=[], added=[], went_down=[], added_members=added_members)
     matched_servers = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
     events += _remove_servers(service, matched_servers, now)
     service.vs = vs
@@ -185,13 +179,15 @@ def _second_pass(
             after=server.weight,
             active=server.serving,
         )
-        for server, before in deferred.kept
+        for server, before in deferred.old_weights
         if server.weight != before
     ]
     if config.global_defs.rs_init_notifies:
         events += initial_notices(service, deferred.added, now, reason)
-    events += [GroupMemberAdded(at=now, reason=reason, vs=vs, member=member) for member in deferred.members]
-    for server in deferred.down:
+    events += [
+        GroupMemberAdded(at=now, reason=reason, vs=vs, member=member) for member in deferred.added_members
+    ]
+    for server in deferred.went_down:
         events += leave_pool(service, server, now, reason)
     events += reapply_guards(service, now)
     return events + update_quorum(service, now, reason, initial=True)
@@ -279,7 +275,7 @@ def _update_server(
         server.finishing_since = None
     elif has_returned:
         begin_finishing(service, server, context.now)
-    deferred.kept.append((server, weight))
+    deferred.old_weights.append((server, weight))
     if server.alive == was_alive:
         return []
     now = context.now
@@ -294,7 +290,7 @@ def _update_server(
     # Whether depool_threshold keeps the server depends on the other servers, which are not all counted yet.
     # So `_second_pass` decides.
     if service.vs.depool_threshold:
-        deferred.down.append(server)
+        deferred.went_down.append(server)
         return []
     return [ServerDown(at=now, reason=reason, vs=vs, rs=rs)]
 

@@ -295,16 +295,16 @@ def _read_server(saved: Json, offset: float) -> _SavedServer:
     finishing_since = saved.get("finishing_since")
     last_down_at = saved.get("last_down_at")
     return _SavedServer(
-        _text(saved["name"]),
-        _number(saved["since"]) - offset,
-        _flag(saved.get("held", False)),
-        _flag(saved.get("suppressed", False)),
-        None if ramp_since is None else _number(ramp_since) - offset,
-        _number(saved.get("penalty", 0)),
-        _number(saved.get("penalty_at", 0)) - offset,
-        tuple(_read_check(check, offset) for check in saved["checks"]),
-        None if finishing_since is None else _number(finishing_since) - offset,
-        None if last_down_at is None else _number(last_down_at) - offset,
+        name=_text(saved["name"]),
+        since=_number(saved["since"]) - offset,
+        kept_despite_failure=_flag(saved.get("held", False)),
+        suppressed=_flag(saved.get("suppressed", False)),
+        ramp_since=None if ramp_since is None else _number(ramp_since) - offset,
+        penalty=_number(saved.get("penalty", 0)),
+        penalty_at=_number(saved.get("penalty_at", 0)) - offset,
+        checks=tuple(_read_check(check, offset) for check in saved["checks"]),
+        finishing_since=None if finishing_since is None else _number(finishing_since) - offset,
+        last_down_at=None if last_down_at is None else _number(last_down_at) - offset,
     )
 
 

@@ -32,6 +32,7 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, AddressRange, Family, Protocol
 from keepalive_py.plan.table import FwmarkRange, ServiceKey, Table
 
+ANY_PORT: Final = 0
 LAST_PORT: Final = 65535
 UINT32: Final = 0xFFFFFFFF
 ADDRESS: Final[Mapping[Family, Callable[[int], Address]]] = {
@@ -78,7 +79,21 @@ class FwmarkAllocation:
         return [ServiceKey(use.family, fwmark=self.given[use]) for use in uses if use in self.given]
 
 
-_Start = tuple[Family, Protocol, Address, int]  # the first address and port of a range
+class _Line(NamedTuple):
+    """One entry of a group."""
+
+    addresses: AddressRange
+    port: int  # or ANY_PORT
+
+
+class _Start(NamedTuple):
+    """The first address and port of a range, by which its mark is recognized after a restart."""
+
+    family: Family
+    protocol: Protocol
+    address: Address
+    port: int
+
 
 NO_MARKS: Final = FwmarkAllocation()
 
@@ -120,19 +135,19 @@ def allocate(config: Config, before: FwmarkAllocation, present: Table) -> Fwmark
     )
 
 
-def _lines_by_use(config: Config) -> dict[GroupUse, list[tuple[AddressRange, int]]]:
+def _lines_by_use(config: Config) -> dict[GroupUse, list[_Line]]:
     """Return the address ranges and ports of each use, in the order of the virtual servers and of the
     group."""
-    uses: dict[GroupUse, list[tuple[AddressRange, int]]] = {}
+    uses: dict[GroupUse, list[_Line]] = {}
     for vs in config.virtual_servers:
         group = config.groups.get(vs.group) if vs.group is not None else None
         if group is None or group.has_fwmark:
             continue
-        lines: dict[GroupUse, list[tuple[AddressRange, int]]] = {}
+        lines: dict[GroupUse, list[_Line]] = {}
         for member in group.members:
             assert member.addresses is not None
             use = GroupUse(group.name, vs.protocol, member.addresses.family)
-            lines.setdefault(use, []).append((member.addresses, member.port))
+            lines.setdefault(use, []).append(_Line(member.addresses, member.port))
         for use, lines_of_use in lines.items():
             uses.setdefault(use, lines_of_use)
     return uses
@@ -152,7 +167,7 @@ def _marks_by_start(table: Table) -> dict[_Start, int]:
 
 
 def _start(family: Family, range_: FwmarkRange) -> _Start:
-    return family, range_.protocol, range_.first, range_.first_port
+    return _Start(family, range_.protocol, range_.first, range_.first_port)
 
 
 # Lines that overlap.
@@ -166,16 +181,45 @@ class _Piece(NamedTuple):
     use: GroupUse
 
 
+class _NumericRange(NamedTuple):
+    """Addresses as numbers, and ports. All ends are included."""
+
+    first: int
+    last: int
+    first_port: int
+    last_port: int
+
+
+_PiecesByPort = dict[int, list[_Piece]]  # each list is sorted and disjoint
+
+
 def _disjoint(
-    uses: Mapping[GroupUse, Sequence[tuple[AddressRange, int]]],
+    uses: Mapping[GroupUse, Sequence[_Line]],
 ) -> dict[GroupUse, tuple[FwmarkRange, ...]]:
     """Return disjoint ranges for each use, because nf_tables accepts no overlapping ones.
 
     For example, if use A has `10.0.0.1 80` and use B has `10.0.0.1` without a port, then A gets port 80, and
     B gets the ports 0-79 and 81-65535.
     """
-    # For each port, keep only the addresses that no earlier line has. Port 0 stands for every port.
-    by_port: dict[tuple[Family, Protocol], dict[int, list[_Piece]]] = {}
+    by_port = _claim_addresses(uses)
+    # A line with a port gets that port. A line without one gets all remaining ports.
+    ranges: dict[GroupUse, list[_NumericRange]] = {use: [] for use in uses}
+    for ports in by_port.values():
+        any_port = ports.pop(ANY_PORT, [])
+        for port, pieces in ports.items():
+            for piece in pieces:
+                ranges[piece.use].append(_NumericRange(piece.first, piece.last, port, port))
+        if any_port:
+            for piece, first_port, last_port in _other_ports(any_port, ports):
+                ranges[piece.use].append(_NumericRange(piece.first, piece.last, first_port, last_port))
+    return {use: _fwmark_ranges(use, numbers) for use, numbers in ranges.items()}
+
+
+def _claim_addresses(
+    uses: Mapping[GroupUse, Sequence[_Line]],
+) -> dict[tuple[Family, Protocol], _PiecesByPort]:
+    """For each port, give each address to the first line that has it."""
+    by_port: dict[tuple[Family, Protocol], _PiecesByPort] = {}
     for use, lines in uses.items():
         ports = by_port.setdefault((use.family, use.protocol), {})
         for addresses, port in lines:
@@ -183,21 +227,10 @@ def _disjoint(
             whole = _Piece(int(addresses.first), int(addresses.last), use)
             for piece in list(_uncovered(whole, claimed)):
                 claimed.insert(bisect_right(claimed, piece.first, key=_first_of), piece)
-    # A line with a port gets that port. A line without one gets all remaining ports.
-    ranges: dict[GroupUse, list[tuple[int, int, int, int]]] = {use: [] for use in uses}
-    for ports in by_port.values():
-        any_port = ports.pop(0, [])
-        for port, pieces in ports.items():
-            for piece in pieces:
-                ranges[piece.use].append((piece.first, piece.last, port, port))
-        if any_port:
-            for piece, first_port, last_port in _other_ports(any_port, ports):
-                ranges[piece.use].append((piece.first, piece.last, first_port, last_port))
-    return {use: _fwmark_ranges(use, numbers) for use, numbers in ranges.items()}
+    return by_port
 
 
-def _fwmark_ranges(use: GroupUse, numbers: list[tuple[int, int, int, int]]) -> tuple[FwmarkRange, ...]:
-    """Convert (first address, last address, first port, last port) to sorted ranges."""
+def _fwmark_ranges(use: GroupUse, numbers: list[_NumericRange]) -> tuple[FwmarkRange, ...]:
     make = ADDRESS[use.family]
     return tuple(
         FwmarkRange(use.protocol, make(first), make(last), first_port, last_port)
@@ -245,7 +278,12 @@ def _busy_ports(ports: Mapping[int, Sequence[_Piece]]) -> tuple[list[int], list[
     """Split the address space into intervals in which the same ports have a line of their own.
 
     Return the addresses at which an interval begins, and the ports of each interval. The second list is one
-    longer: it begins with the interval before the first address."""
+    longer: it begins with the interval before the first address. With port 80 on the addresses 10 to 19, and
+    port 443 on 15 to 29:
+
+        borders      10       15           20        30
+        ports    ()  |  (80,) |  (80, 443) |  (443,) |  ()
+    """
     starts: dict[int, list[int]] = {}
     ends: dict[int, list[int]] = {}
     for port, pieces in ports.items():
@@ -276,35 +314,36 @@ def _gaps(busy: Sequence[int]) -> Iterator[tuple[int, int]]:
 class Coverage:
     """An index of the ranges of one family, for finding overlaps.
 
-    Ranges whose addresses overlap are merged into a group, which is unrelated to a virtual_server_group. The
-    groups are disjoint and sorted, so a binary search finds them.
+    Ranges whose addresses overlap are merged into one interval. The intervals are disjoint and sorted, so a
+    binary search finds them.
     """
 
     def __init__(self, ranges: Iterable[FwmarkRange]) -> None:
+        # For each interval: its first address, its last address, and its ranges.
         self._starts: list[int] = []
-        self._groups: list[tuple[int, list[FwmarkRange]]] = []  # last address, members
+        self._ends: list[int] = []
+        self._members: list[list[FwmarkRange]] = []
         for range_ in sorted(ranges, key=lambda range_: int(range_.first)):
             first = int(range_.first)
             last = int(range_.last)
-            if self._groups and first <= self._groups[-1][0]:
-                group_last, members = self._groups[-1]
-                members.append(range_)
-                self._groups[-1] = max(last, group_last), members
+            if self._ends and first <= self._ends[-1]:
+                self._ends[-1] = max(last, self._ends[-1])
+                self._members[-1].append(range_)
             else:
                 self._starts.append(first)
-                self._groups.append((last, [range_]))
+                self._ends.append(last)
+                self._members.append([range_])
 
     def reaches(self, first: int, last: int) -> bool:
         """Return whether any range contains one of these addresses."""
         index = bisect_right(self._starts, last) - 1
-        return index >= 0 and self._groups[index][0] >= first
+        return index >= 0 and self._ends[index] >= first
 
     def overlaps(self, range_: FwmarkRange) -> bool:
-        # Groups are disjoint, so only those between the range's first and last address matter.
-        for index in range(bisect_right(self._starts, int(range_.last)) - 1, -1, -1):
-            last, members = self._groups[index]
-            if last < int(range_.first):
+        # Only the intervals between the range's first and last address matter.
+        for index in reversed(range(bisect_right(self._starts, int(range_.last)))):
+            if self._ends[index] < int(range_.first):
                 return False
-            if any(map(range_.overlaps, members)):
+            if any(map(range_.overlaps, self._members[index])):
                 return True
         return False

@@ -178,21 +178,32 @@ class PoolMembership:
         self._is_udp = observed.service is not None and observed.service.is_udp
         for listing in self.listings.values():
             listing.review(observed.failures, observed.now)
+        self._update_listed(observed)
+        self._advance_leavers(observed)
+        return self._update_effective(observed)
+
+    def _update_listed(self, observed: Observations) -> None:
+        """Take the servers that the sources list now. Those that they have dropped become leavers."""
         listed = self._list_servers()
         for endpoint, server in self._listed.items():
             if endpoint not in listed:
                 self._add_leaver(server, observed.now)
         self._listed = listed
+
+    def _advance_leavers(self, observed: Observations) -> None:
+        """Move each leaver on, and forget those that are gone or listed again."""
         states = {state.rs.endpoint: state for state in observed.service.servers} if observed.service else {}
         must_retain = self._retention_rule(observed, states)
         leavers = {}
         for endpoint, leaver in self.leavers.items():
-            if endpoint not in listed:
+            if endpoint not in self._listed:
                 moved = self._advance(leaver, observed, states.get(endpoint), must_retain)
                 if moved is not None:
                     leavers[endpoint] = moved
         # Beyond the limit, the oldest leavers are dropped.
         self.leavers = dict(list(leavers.items())[-MAX_LEAVERS:])
+
+    def _update_effective(self, observed: Observations) -> bool:
         servers = self._in_order()
         if not observed.is_answer_pending:
             self._members_awaiting_dns = None
@@ -209,7 +220,7 @@ class PoolMembership:
         """Return the listed servers that have failed their checks, and whose drain is over.
 
         A drain also ends if the server's host no longer answers at all, because its clients would hang.
-        Failed servers that `depool_threshold` keeps in the pool (`kept_despite_failure`) are skipped. Adding
+        Failed servers that `depool_threshold` keeps in the pool are skipped. Adding
         `clock_offset` converts the event loop's time, which `finishing_since` uses, to the clock of
         `observed.now`.
         """
@@ -265,8 +276,9 @@ class PoolMembership:
         primaries = [server for server in listed if not server.is_backup]
         up = [server for server in primaries if is_up(server)]
         quorum = max(1, self.written.quorum - self.written.hysteresis)
-        # The listed primaries do not suffice: they lack the quorum, or fewer than half of them are up.
-        lacks_capacity = sum(server.weight for server in up) < quorum or 2 * len(up) < len(primaries)
+        lacks_quorum = sum(server.weight for server in up) < quorum
+        are_most_down = 2 * len(up) < len(primaries)
+        lacks_capacity = lacks_quorum or are_most_down
         # Retaining a leaver helps only if a server of a pool can still come up.
         can_improve = any(server.source and not is_up(server) for server in listed)
         has_backup = any(server.is_backup and is_up(server) for server in listed)
@@ -372,6 +384,11 @@ class PoolMembership:
     def needs_connections(self, now: float, *, is_shared: bool) -> bool:
         """Return whether the next review depends on the number of connections."""
         # With `is_shared`, no drain ends before its timeout, so the counts do not matter until then.
-        earliest_end = self.drain_timeout if is_shared else 0.0
+        return self._has_drained_for(self.drain_timeout if is_shared else 0.0, now)
+
+    def has_timed_out_drain(self, now: float) -> bool:
+        return self._has_drained_for(self.drain_timeout, now)
+
+    def _has_drained_for(self, seconds: float, now: float) -> bool:
         draining_since = [leaver.since for leaver in self.leavers_in(Departure.DRAINING)]
-        return any(now - since >= earliest_end for since in (*draining_since, *self._finishing_since))
+        return any(now - since >= seconds for since in (*draining_since, *self._finishing_since))

@@ -79,10 +79,34 @@ def limit_removals(
     # share of the pool in each window.
     if not before.expiries.kept:
         removed = [removal for removal in removed if now - removal.at < REMOVAL_WINDOW]
-    # Each new server offsets one departure, and then leaves `newcomers`. In order of preference, that is:
-    # 1. a dropped server that is older than the new one, and can now leave without counting for the limit;
-    # 2. an earlier removal, which then no longer counts for the limit;
-    # 3. the vacancy of a failed server.
+    _offset_removals(newcomers, joined_at, unreplaced, removed, vacancies)
+    kept = dict.fromkeys(name for name in unreplaced if name in before.expiries.kept)
+    expiries, _leaving = settle(
+        ExpiredServers(kept, dict(removed)),
+        dict.fromkeys(unreplaced, Health.PASSING if pool.checks else Health.UNCHECKED),
+        staying + len(unreplaced),
+        Limit(pool.max_removals, REMOVAL_WINDOW),
+        now,
+    )
+    newcomers = {name: at for name, at in newcomers.items() if name not in joined_at or name in expiries.kept}
+    return Removals(expiries, newcomers, tuple(vacancies))
+
+
+def _offset_removals(
+    newcomers: dict[str, float],
+    joined_at: Mapping[str, float],
+    unreplaced: list[str],
+    removed: list[_Removal],
+    vacancies: list[float],
+) -> None:
+    """Pair each newcomer with a server that it replaces, and delete both from their collections.
+
+    `joined_at` has the time at which each dropped server joined. In order of preference, a newcomer replaces:
+
+    1. an older dropped server (`unreplaced`), which can then leave without counting for the limit;
+    2. a server that was `removed` earlier, which then no longer counts for the limit;
+    3. a failed server (`vacancies`).
+    """
     for name, at in list(newcomers.items()):
         if name in joined_at:  # it is dropped itself
             continue
@@ -95,13 +119,3 @@ def limit_removals(
         else:
             continue
         del newcomers[name]
-    kept = dict.fromkeys(name for name in unreplaced if name in before.expiries.kept)
-    expiries, _leaving = settle(
-        ExpiredServers(kept, dict(removed)),
-        dict.fromkeys(unreplaced, Health.PASSING if pool.checks else Health.UNCHECKED),
-        staying + len(unreplaced),
-        Limit(pool.max_removals, REMOVAL_WINDOW),
-        now,
-    )
-    newcomers = {name: at for name, at in newcomers.items() if name not in joined_at or name in expiries.kept}
-    return Removals(expiries, newcomers, tuple(vacancies))
