@@ -6,7 +6,7 @@ when a reload or a request needs more.
 Importing this module imports all code that a daemon can need, so a daemon whose files are replaced while it
 runs does not mix two versions.
 
-To add a feature, write a `Component` and put it in the list at the end of `Assembly.__init__`.
+To add a feature, write a `Component` and put it in the list of `Assembly._list_components`.
 """
 
 from __future__ import annotations
@@ -139,49 +139,61 @@ class Assembly:
         runs. Where two parts need each other, the earlier part gets one of the callbacks at the end of this
         class, or an attribute of it is set once the later part exists.
         """
-        options = reloader.options
         running = reloader.running
-        state = basic.state
-        node = basic.node
-        vrrp = basic.vrrp
-        event_log = basic.event_log
         self.components = Components(config=lambda: running.config)
         self.is_started = False
         self._basic = basic
         self._libraries = Deferred()
 
-        # The load balancer: checks, the writer of the kernel's table, and the pools of servers.
-        balancer = self.balancer = LoadBalancer(
+        self._create_balancer(reloader, host, dataplane)
+        self._create_address_parts(host, dataplane)
+        self._create_traffic_parts(host, dataplane)
+        self._create_reload_parts(reloader, life_cycle, host)
+        self._create_cluster(host, dataplane)
+        self._create_control(reloader, host)
+        self.components.add(*self._list_components(reloader, life_cycle, host, dataplane, dbus_actions))
+
+    def _create_balancer(self, reloader: Reloader, host: Host, dataplane: Dataplane) -> None:
+        """Create the checks, the writer of the kernel's table, and the pools of servers."""
+        options = reloader.options
+        running = reloader.running
+        state = self._basic.state
+        self.balancer = LoadBalancer(
             running,
             dataplane,
-            basic.engine,
+            self._basic.engine,
             self.components.on_events,
             reconcile_interval=options.reconcile_interval,
             state=state,
             host=host,
             log_each_check=options.log_detail > 0,
-            event_log=event_log,
+            event_log=self._basic.event_log,
             on_change=self._wake_announcer,
             withheld=self._withheld_services,
         )
-        writer = balancer.writer
-        # The claim on the kernel's table. A daemon that runs no checks passes "" for its dataplane.
+        # A daemon that runs no checks passes "" for its dataplane.
         self._table_claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
-        forwarder = forwarder_of(dataplane)
-        capabilities = Capabilities(forwarder)
-        self._kernel_settings = KernelSettings(dataplane, state, capabilities)
+        self._forwarder = forwarder_of(dataplane)
+        self._capabilities = Capabilities(self._forwarder)
+        self._kernel_settings = KernelSettings(dataplane, state, self._capabilities)
         self._keepalived_beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != MEMORY)
-        self.pools = LivePools(reloader, balancer, state, host.open_resolver)
+        self.pools = LivePools(reloader, self.balancer, state, host.open_resolver)
 
-        # The virtual addresses: whether their services work, and their announcement.
-        modules = host.create_module_manager(state, self._wake_announcer)
-        service_source = ServiceSource(
-            clock=basic.engine.clock,
+    def _create_address_parts(self, host: Host, dataplane: Dataplane) -> None:
+        """Create the parts that decide whether a virtual address works, and announce it."""
+        balancer = self.balancer
+        writer = balancer.writer
+        running = balancer.running
+        node = self._basic.node
+        state = self._basic.state
+        self._modules = host.create_module_manager(state, self._wake_announcer)
+        self._service_source = ServiceSource(
+            clock=self._basic.engine.clock,
             services=lambda: balancer.services,
             table=lambda: writer.mirror.present,
             is_table_synced=lambda: writer.is_synced,
             fwmarks=lambda: balancer.desired.fwmarks,
-            module_status=modules.status_of,
+            module_status=self._modules.status_of,
             take_changed=writer.take_changed,
             has_booted=lambda: balancer.health_store.has_booted,
         )
@@ -189,127 +201,159 @@ class Assembly:
             lambda: writer.policy.drift is DriftPolicy.REPAIR,
             lambda text: writer.drift.count(VIP_MOVED, text),
         )
-        diagnosis_source = DiagnosisSource(writer, service_source.fwmarks, lambda: running.loaded.diagnostics)
-        diagnosis = Diagnosis(diagnosis_source, node)
-        announcer = Announcer(
-            service_source,
+        diagnosis_source = DiagnosisSource(
+            writer, self._service_source.fwmarks, lambda: running.loaded.diagnostics
+        )
+        self._diagnosis = Diagnosis(diagnosis_source, node)
+        self._announcer = Announcer(
+            self._service_source,
             dataplane,
             drift,
-            event_log,
+            self._basic.event_log,
             balancer.statistics.events,
             node,
             host.open_rtnetlink,
             host.open_routing_daemon,
             host.ask_host,
         )
-        self._announcer = announcer
-        bound_addresses = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
+        self._bound_addresses = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
         # The parts that put virtual addresses on this node. `start` registers them with `node`.
-        self._address_holders = (announcer, vrrp, bound_addresses)
+        self._address_holders = (self._announcer, self._basic.vrrp, self._bound_addresses)
 
-        # The clients' traffic: access lists, limits, and the observation of connections.
-        tables = TableReconciler(dataplane, writer.wait_written)
-        access = AccessLists(writer, service_source.fwmarks, capabilities, tables)
-        self._access = access
-        limits = ServiceLimits(dataplane, capabilities, tables)
-        relay = Relay(dataplane.name, capabilities, tables, basic.engine)
-        observer = Observer(
+    def _create_traffic_parts(self, host: Host, dataplane: Dataplane) -> None:
+        """Create the access lists, the limits, and the observer of the clients' connections."""
+        balancer = self.balancer
+        writer = balancer.writer
+        self._tables = TableReconciler(dataplane, writer.wait_written)
+        self._access = AccessLists(writer, self._service_source.fwmarks, self._capabilities, self._tables)
+        self._limits = ServiceLimits(dataplane, self._capabilities, self._tables)
+        self._relay = Relay(dataplane.name, self._capabilities, self._tables, self._basic.engine)
+        self._observer = Observer(
             lambda: host.create_client_source(
-                capabilities, relay, tables, balancer.flow_expiry.reschedule_syns
+                self._capabilities, self._relay, self._tables, balancer.flow_expiry.reschedule_syns
             ),
-            capabilities,
+            self._capabilities,
             Pools(
-                service_source.services, balancer.on_pools_changed, writer.wait_written, balancer.check_again
+                self._service_source.services,
+                balancer.on_pools_changed,
+                writer.wait_written,
+                balancer.check_again,
             ),
-            access.count_refused,
-            limits.is_dropping,
+            self._access.count_refused,
+            self._limits.is_dropping,
         )
 
-        # Changes of the configuration. A trial is a reload that is watched, and rolled back if it does harm.
+    def _create_reload_parts(self, reloader: Reloader, life_cycle: LifeCycle, host: Host) -> None:
+        """Create the parts for the API's reloads, and for trials: reloads that are rolled back if they do
+        harm."""
         trial_parts = TrialParts(
             reloader=reloader,
-            balancer=balancer,
-            addresses=node.addresses,
+            balancer=self.balancer,
+            addresses=self._basic.node.addresses,
             problems=self.components.problems,
-            handshakes=diagnosis.handshakes,
-            describe_limits=limits.describe,
-            forget_withdrawals=announcer.forget_withdrawals,
+            handshakes=self._diagnosis.handshakes,
+            describe_limits=self._limits.describe,
+            forget_withdrawals=self._announcer.forget_withdrawals,
             look_up=self.pools.look_up,
             open_gateway=host.open_gateway,
         )
         self.create_trial = partial(NodeTrial, trial_parts)
-        config_requests = ConfigRequests(reloader, life_cycle, partial(find_removed, balancer))
+        self._config_requests = ConfigRequests(reloader, life_cycle, partial(find_removed, self.balancer))
 
-        # The cluster.
-        replicator = SessionReplicator(forwarder, state, lambda: capabilities.lack(REPLICATION))
+    def _create_cluster(self, host: Host, dataplane: Dataplane) -> None:
+        balancer = self.balancer
+        node = self._basic.node
+        state = self._basic.state
+        self._replicator = SessionReplicator(
+            self._forwarder, state, lambda: self._capabilities.lack(REPLICATION)
+        )
         node_description = NodeDescription(
             lambda: balancer.services,
             node.addresses,
-            lambda: replicator.published_address,
-            config_requests,
+            lambda: self._replicator.published_address,
+            self._config_requests,
             self.components.problems,
             ConnectionRate(dataplane),
         )
         node_parts = NodeParts(
-            balancer.overrides,
-            node_description,
-            FileSwitch(config_requests),
-            state,
-            config_requests,
-            replicator.on_nodes,
-            lambda endpoints: health_of(balancer.services, endpoints),
-            lambda: node.drains.of(None, time.time()),
+            overrides=balancer.overrides,
+            description=node_description,
+            switch=FileSwitch(self._config_requests),
+            state=state,
+            configuration=self._config_requests,
+            on_nodes=self._replicator.on_nodes,
+            health=lambda endpoints: health_of(balancer.services, endpoints),
+            drain=lambda: node.drains.of(None, time.time()),
         )
         self.cluster = ClusterComponent(node_parts, host.open_gateway)
-        cluster_drains = ClusterDrains(balancer, self._notify_cluster)
-        node_description.completed_drains = cluster_drains.completed
+        self._cluster_drains = ClusterDrains(balancer, self._notify_cluster)
+        node_description.completed_drains = self._cluster_drains.completed
 
-        # Status and control: the dump files, the API and webhooks.
-        context = SnapshotContext(balancer, self.components, basic.started_at)
-        self.dumps = BalancerDumps(context)
+    def _create_control(self, reloader: Reloader, host: Host) -> None:
+        """Create the dump files, the API and the webhooks."""
+        self._context = SnapshotContext(self.balancer, self.components, self._basic.started_at)
+        self.dumps = BalancerDumps(self._context)
         self.backend = ControlBackend(
-            context,
-            config_requests,
-            config_source(options),
-            basic.started_monotonic,
+            self._context,
+            self._config_requests,
+            config_source(reloader.options),
+            self._basic.started_monotonic,
             reloader.other_work.read,
         )
-        control = ControlService(self.backend, log.internal_error, host.post_webhook)
-        self.backend.webhooks = control.status
-        self.backend.create_team_backend = lambda names: TeamBackend(self.backend, context, names)
+        self._control = ControlService(self.backend, log.internal_error, host.post_webhook)
+        self.backend.webhooks = self._control.status
+        self.backend.create_team_backend = lambda names: TeamBackend(self.backend, self._context, names)
 
-        session_rules = SessionRules(dataplane, service_source.fwmarks, tables)
+    def _list_components(
+        self,
+        reloader: Reloader,
+        life_cycle: LifeCycle,
+        host: Host,
+        dataplane: Dataplane,
+        dbus_actions: Mapping[str, Callable[[], None]],
+    ) -> list[Component]:
+        """Return all components, and create those that no other part refers to.
 
-        # The order matters. `prepare`, `configure` and `close` go through the list from the top, and
-        # `release` from the bottom.
-        components: list[Component] = [
+        The order matters. `prepare`, `configure` and `close` go through the list from the top, and `release`
+        from the bottom.
+        """
+        basic = self._basic
+        state = basic.state
+        balancer = self.balancer
+        writer = balancer.writer
+        options = reloader.options
+        running = reloader.running
+        session_rules = SessionRules(dataplane, self._service_source.fwmarks, self._tables)
+        return [
             basic.process_settings,  # first: new files get the new umask
-            node,
-            capabilities,  # before all components that query it
+            basic.node,
+            self._capabilities,  # before all components that query it
             ChangeLimits(writer),
             self._table_claim,
             self._kernel_settings,
             FormerDataplane(dataplane, state),
-            access,
-            limits,
+            self._access,
+            self._limits,
             ServerThresholds(dataplane, lambda: writer.mirror.present),
-            relay,
-            observer,  # before the announcer and VRRP, which bring clients
-            NftablesOptions(capabilities, tables),
+            self._relay,
+            self._observer,  # before the announcer and VRRP, which bring clients
+            NftablesOptions(self._capabilities, self._tables),
             session_rules,
-            Leftovers(writer, tables, balances=options.serve_checkers),
-            TableSizes(forwarder),
-            Capacity(dataplane, forwarder, service_source.fwmarks, session_rules.shorten_timeouts),
+            Leftovers(writer, self._tables, balances=options.serve_checkers),
+            TableSizes(self._forwarder),
+            Capacity(
+                dataplane, self._forwarder, self._service_source.fwmarks, session_rules.shorten_timeouts
+            ),
             # HaSuspend decides what is checked. It comes before the announcer, which may wait for a drain.
             HaSuspend(balancer, host.open_rtnetlink),
-            modules,  # before the announcer, which asks for their state
-            OptionInserter(forwarder, state, capabilities),
+            self._modules,  # before the announcer, which asks for their state
+            OptionInserter(self._forwarder, state, self._capabilities),
             PatchedKernel(dataplane),
-            replicator,  # before the announcer: a node needs the replicated connections before traffic
-            diagnosis,  # before the announcer and VRRP, which act on its result
-            announcer,
-            vrrp,
-            VrrpProblems(vrrp),
+            self._replicator,  # before the announcer: a node needs the replicated connections before traffic
+            self._diagnosis,  # before the announcer and VRRP, which act on its result
+            self._announcer,
+            basic.vrrp,
+            VrrpProblems(basic.vrrp),
             # After the announcer, which must withdraw its routes while these addresses still exist.
             LocalAddresses(dataplane.name, state.path),
             LocalSources(dataplane.name),
@@ -317,8 +361,8 @@ class Assembly:
             host.create_python_checks(basic.engine),
             balancer.overrides,
             balancer.flow_expiry,
-            cluster_drains,
-            bound_addresses,
+            self._cluster_drains,
+            self._bound_addresses,
             self._keepalived_beside,
             self.cluster,  # after the overrides, which it changes
             self.pools,
@@ -327,16 +371,15 @@ class Assembly:
             basic.auto_priority,
             basic.notifier,  # after all sources of events: its scripts and mails are the last to end
             BalancerProblems(balancer, reloader, life_cycle),
-            MemoryProblems(options, running, node),
-            SnmpComponent(context, vrrp, options),
-            DbusComponent(vrrp, dbus_actions),
+            MemoryProblems(options, running, basic.node),
+            SnmpComponent(self._context, basic.vrrp, options),
+            DbusComponent(basic.vrrp, dbus_actions),
             basic.watch,
             basic.stored_data,
             NatRoutes(dataplane.name),
             basic.control_socket,  # at a stop the API is the first to go
-            control,  # last: webhooks report what the others do
+            self._control,  # last: webhooks report what the others do
         ]
-        self.components.add(*components)
 
     async def wait_for_dataplane(
         self, stopping: asyncio.Event, show: Callable[[str], None], *, keep_table: bool

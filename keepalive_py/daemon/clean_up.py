@@ -162,19 +162,8 @@ async def _clean_services(state: StateDirectory) -> AsyncIterator[str]:
     keeps its access lists."""
     has_nftables = nft_inventory.generation(None) is not None
     if _has_ipvs():
-        async with _open_dataplane(IPVS) as ipvs:
-            table = await ipvs.read()
-            guarded = guarded_services(None) if has_nftables else ()
-            ours = table.keys() & {*owned_before(state), *ipvs.services_in_rules(), *guarded}
-            # `apply` returns the steps that the kernel has refused. The first one ends the clean-up of
-            # services.
-            for refusal in await ipvs.apply([DeleteService(key) for key in ours]):
-                raise KernelError(str(refusal.step), refusal.errno, refusal.hint)
-        for key in sorted(table, key=str):
-            if key in ours:
-                yield f"removed the service {key}"
-            else:
-                yield f"left the service {key}: not recorded as ours"
+        async for line in _clean_ipvs_services(state, has_nftables=has_nftables):
+            yield line
     if has_nftables:
         signed = nft_inventory.signed(VRRP_CHAINS | GROUPS_CHAINS, None)
         tables = sorted((*nft_inventory.named(None), *signed))
@@ -184,6 +173,22 @@ async def _clean_services(state: StateDirectory) -> AsyncIterator[str]:
     async for line in _clean_dpvs_services(state):
         yield line
     remember_owned(state, ())
+
+
+async def _clean_ipvs_services(state: StateDirectory, *, has_nftables: bool) -> AsyncIterator[str]:
+    async with _open_dataplane(IPVS) as ipvs:
+        table = await ipvs.read()
+        guarded = guarded_services(None) if has_nftables else ()
+        ours = table.keys() & {*owned_before(state), *ipvs.services_in_rules(), *guarded}
+        refusals = await ipvs.apply([DeleteService(key) for key in ours])
+        if refusals:
+            first = refusals[0]
+            raise KernelError(str(first.step), first.errno, first.hint)
+    for key in sorted(table, key=str):
+        if key in ours:
+            yield f"removed the service {key}"
+        else:
+            yield f"left the service {key}: not recorded as ours"
 
 
 async def _clean_dpvs_services(state: StateDirectory) -> AsyncIterator[str]:

@@ -2,7 +2,7 @@
 
 The handlers in `control.resources` call `ControlBackend`. Names that recur here:
 
-- `request` has the arguments of a request, and `by` is the name of its caller.
+- `by` is the name of the request's caller.
 - A context (`status.context`) is the daemon's state plus the kernel's counters.
 - `servers=False` leaves out the metrics and counters of the single real servers.
 - `names` limits a request to the virtual servers with these names, for a team's token (`team_backend`).
@@ -130,6 +130,8 @@ class ControlBackend:
             self._cached_for = self._configurations.applied_at
             self.response_cache.clear(resets_limits=True)
         await self._components.refresh()
+
+    # ------------------------------------------------------------ status, lists and metrics
 
     def unready_reasons(self) -> list[str]:
         writer = self._balancer.writer
@@ -267,6 +269,8 @@ class ControlBackend:
             await time_slice.checkpoint()
         return out.chunks()
 
+    # ------------------------------------------------------------ the kernel's counters
+
     async def read_context(self, selector: Selector | None = None) -> SnapshotContext:
         """Return the context with the kernel's counters, which are at most MAX_COUNTER_AGE old.
 
@@ -317,6 +321,8 @@ class ControlBackend:
             return await dataplane.counters(servers=False)
         return NO_COUNTERS
 
+    # ------------------------------------------------------------ checks, overrides and drains
+
     def run_checks(self, service: str, server: str, names: frozenset[str] | None = None) -> int:
         """Run the checks of these servers at once. Returns their number."""
         selector = self._balancer.select(service, server, names=names)
@@ -340,16 +346,17 @@ class ControlBackend:
         }
 
     async def create_override(self, request: Mapping[str, Any], by: str) -> Json:
-        """Override a real server, or drain an address or the whole node.
-
-        To drain a whole node of a cluster, first take the cluster's maintenance lock (`begin_outage`), and
-        release it if the drain is refused.
-        """
+        """Override a real server, or drain an address or the whole node."""
         if target_of(request) == "server":
             return {**await self.override_requests().create(request, by), **self.peer_warning()}
         membership = self._membership if request["node"] else None
         if membership is None:
             return {**await self._drains.create(request, by), **self.peer_warning()}
+        return await self._drain_cluster_node(membership, request, by)
+
+    async def _drain_cluster_node(self, membership: Membership, request: Mapping[str, Any], by: str) -> Json:
+        """Take the cluster's maintenance lock and drain this node. Release the lock if the drain is
+        refused."""
         if not request["force"]:
             self._require_safe_to_leave(membership)
         reason = request["reason"]

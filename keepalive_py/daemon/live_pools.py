@@ -1,16 +1,13 @@
 """Adds and removes real servers without a reload, as DNS and the cluster's registrations change.
 
-Terms, from `pools.membership`:
+```
+DNS answer, failed check or timer -> `_review_loop` -> `PoolMembership.review` -> `Reloader.change_pools`
+start, reload or registration     -> `start`, `fill` -> `PoolMembership.review` -> the configuration to run
+```
 
-- A membership is the membership of one virtual server: its listed servers, and those that are leaving.
-- A listing is what one `dns_pool` has answered. A follower repeats its DNS query.
-- A leaver has left its source. It may first stand in, which means that it serves until enough listed servers
-  are up. Then it is drained.
-- A review updates a membership from the latest answers, health and connection counts.
-- A membership is moving while time, checks or connections can change it although its sources stay the same.
-
-A start, a reload, a registration, a DNS answer and the passing of time all lead to a review. Its result is
-the configuration that is to run, and `Reloader.change_pools` applies that.
+A `PoolMembership` has the servers of one virtual server, with a `Listing` of the members of each `dns_pool`.
+A `Follower` polls one DNS query. A server that its source has dropped is a `Leaver`: it may be retained until
+enough listed servers are up, and is then drained.
 """
 
 from __future__ import annotations
@@ -41,7 +38,7 @@ from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.order import HASHING
-from keepalive_py.plan.table import ServiceKey
+from keepalive_py.plan.table import Destination, ServiceKey
 from keepalive_py.pools.dns.answers import Resolver
 from keepalive_py.pools.dns.follower import Follower, Subscription, subscription_of
 from keepalive_py.pools.dns.followers import Followers
@@ -71,7 +68,7 @@ from keepalive_py.system.tasks import cancel_and_wait, start_task
 __all__ = ["LivePools"]
 
 GATHER_TIME: Final = 0.05  # seconds in which several answers are applied together
-HANDOVER_INTERVAL: Final = 0.25  # seconds between two reviews while servers stand in
+HANDOVER_INTERVAL: Final = 0.25  # seconds between two reviews while servers are retained
 DRAIN_INTERVAL: Final = 1.0  # seconds between two reviews while servers are drained or kept
 FIRST_ANSWER_TIMEOUT: Final = 3.0  # seconds for which saved servers wait after a start with an empty table
 MAX_DUTY_CYCLE: Final = 0.05  # of the time that counting connections may take
@@ -108,13 +105,10 @@ class LivePools(Component):
         self._followers = Followers(open_resolver, self._on_dns_change)
         self.look_up = self._followers.look_up
 
-        # These three hold the keys of memberships in `_memberships`. The memberships in the two sets need a
-        # review.
-        self._subscribers: dict[Subscription, list[str]] = {}  # the memberships that use each DNS query
-        self._keys_with_dns_changes: set[str] = (
-            set()
-        )  # memberships whose DNS has changed since their last review
-        self._keys_with_failures: set[str] = set()  # memberships in which a server may have failed since then
+        # The keys of the memberships that use each DNS query, and of those that need a review.
+        self._subscribers: dict[Subscription, list[str]] = {}
+        self._keys_with_dns_changes: set[str] = set()
+        self._keys_with_failures: set[str] = set()
 
         # Until this time (of `_now`), saved servers wait for the first DNS answers. The first `configure`
         # sets it, because the queries begin there.
@@ -178,16 +172,7 @@ class LivePools(Component):
                 membership.wait_for_answer()
             for destination in destinations:
                 if any(can_have(pool, destination.endpoint) for pool in pools):
-                    # The server is restored as a leaver. With a weight it goes on serving, and with weight 0
-                    # it goes on draining.
-                    server = RealServer(
-                        endpoint=destination.endpoint,
-                        weight=destination.weight or 1,
-                        forwarding=destination.forwarding,
-                        tunnel=destination.tunnel,
-                        departure=Departure.STANDING_IN if destination.weight else Departure.DRAINING,
-                    )
-                    membership.restore(Leaver(server, self._now()))
+                    membership.restore(Leaver(_as_leaving_server(destination), self._now()))
             await time_slice.checkpoint()
 
     async def fill(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
@@ -213,9 +198,8 @@ class LivePools(Component):
             for listing in membership.listings.values():
                 self._subscribers.setdefault(subscription_of(listing.pool), []).append(key)
         self._keys_with_dns_changes.update(changed)
-        self._keys_with_failures.update(
-            changed
-        )  # a start or a reload can bring failed servers without an event
+        # A start or a reload can bring failed servers without an event.
+        self._keys_with_failures.update(changed)
         return changed
 
     async def review_reload(self, config: Config) -> list[Reason]:
@@ -265,7 +249,7 @@ class LivePools(Component):
                 self._wake.set()
 
     async def _review_loop(self) -> None:
-        """Review the memberships after each wake-up, and at intervals while a membership is moving."""
+        """Review the memberships after each wake-up, and at intervals while one of them needs polling."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._review_interval()):
@@ -311,10 +295,9 @@ class LivePools(Component):
             membership.needs_connections(began, is_shared=self._drains_in_lockstep(membership))
             for membership in memberships
         )
-        # With `is_shared`, a membership needs the counts only once a drain has reached its timeout. So
-        # passing True for every membership asks whether any drain has timed out.
-        is_timed_out = any(membership.needs_connections(began, is_shared=True) for membership in memberships)
-        if not is_timed_out and (not is_needed or began < self._next_count_at):
+        is_timed_out = any(membership.has_timed_out_drain(began) for membership in memberships)
+        is_due = is_needed and began >= self._next_count_at
+        if not is_timed_out and not is_due:
             return {}
         services = self._memberships.pair_with(self._balancer.services)
         service_keys = keys_of(self._balancer, [services[key] for key in keys if key in services])
@@ -431,6 +414,17 @@ class LivePools(Component):
         if self._state and snapshots != self._saved:
             await asyncio.to_thread(write_memberships, self._state, snapshots)
             self._saved = snapshots
+
+
+def _as_leaving_server(destination: Destination) -> RealServer:
+    """Convert an entry of the kernel's table. With a weight it goes on serving, otherwise draining."""
+    return RealServer(
+        endpoint=destination.endpoint,
+        weight=destination.weight or 1,
+        forwarding=destination.forwarding,
+        tunnel=destination.tunnel,
+        departure=Departure.STANDING_IN if destination.weight else Departure.DRAINING,
+    )
 
 
 def log_changes(before: VirtualServer, after: VirtualServer) -> None:

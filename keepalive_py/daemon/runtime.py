@@ -81,8 +81,7 @@ class DaemonRuntime:
     """One run of the daemon, from the first configuration to the exit status.
 
     `run` calls `build`, `start` and, after a signal, `stop`. A node that runs only VRRP starts with just the
-    basic parts. It "grows" when a reload, a request or a dump needs more: `ensure_assembly` then creates the
-    assembly.
+    basic parts. `ensure_assembly` adds the others when a reload, a request or a dump needs them.
     """
 
     # These attributes exist only after `build`.
@@ -186,15 +185,13 @@ class DaemonRuntime:
             lambda config: [*host.examine_scripts(config), *ignored_omega(config, self.options)],
         )  # fmt: skip
         vrrp_options = VrrpOptions(
-            self.state,
-            self.paths.vrrp_pid,
-            # VRRP keeps its addresses at an upgrade or with `keep_vips`. The second callback says only
-            # whether the stop is an upgrade.
-            lambda: self.upgrades.is_accepted or self.options.keep_vips,
-            lambda: self.upgrades.is_accepted,
-            self.options.log_detail > 0,
-            host,
-            self.process_settings.process,
+            state=self.state,
+            pid_file=self.paths.vrrp_pid,
+            keeps_addresses=lambda: self.upgrades.is_accepted or self.options.keep_vips,
+            is_upgrading=lambda: self.upgrades.is_accepted,
+            log_detail=self.options.log_detail > 0,
+            host=host,
+            main_process=self.process_settings.process,
         )
         vrrp = VrrpComponent(self.event_log, notifier, engine, vrrp_options, node)
         node.holders.append(vrrp)
@@ -226,8 +223,7 @@ class DaemonRuntime:
             else:
                 await self.assembly.adopt()
                 self.reloader.use(self.assembly.components, self.assembly.balancer, self.assembly.pools)
-                # The argument lists the components that run already: none.
-                await self.assembly.start(Components())
+                await self.assembly.start(running=Components())
             await self.life_cycle.on_started()
 
     @property

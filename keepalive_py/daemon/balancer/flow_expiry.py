@@ -1,14 +1,13 @@
 """Has IPVS forget the clients of servers that are drained or disabled, or that failed with `lvs_move_flows`.
 
-IPVS has two sysctls for that, here called *switches*. They affect every service, so each is on as briefly as
-possible.
+IPVS has two sysctls for that. They affect every service, so each is on as briefly as possible.
 
 - `expire_nodest_conn` ends the connections of servers that are not in the table. Since Linux 5.9, the removal
-  of any server ends all such connections at once, if the switch is on at that moment. Older kernels end a
-  connection at its next packet, so there the switch stays on for as long as the override lasts.
+  of any server ends all such connections at once, if the sysctl is on at that moment. Older kernels end a
+  connection at its next packet, so there the sysctl stays on for as long as the override lasts.
 - `expire_quiescent_template` ends the persistence of clients whose server has weight 0.
 
-An ejection takes a server out of the pool because the handshakes of its clients fail. It uses the switches
+An ejection takes a server out of the pool because the handshakes of its clients fail. It uses the sysctls
 only as far as that does not harm the clients of other servers.
 
 The nftables dataplane forgets such clients by itself. For DPVS, see `dataplane/change_limits.py`.
@@ -46,7 +45,7 @@ if TYPE_CHECKING:
 __all__ = ["FlowExpiry"]
 
 EXPIRY_TIME: Final = 0.2  # seconds for the kernel, which walks through its connections in the background
-# Seconds for which the switch stays on, beyond the time that a client has waited already. TCP doubles its
+# Seconds for which the sysctl stays on, beyond the time that a client has waited already. TCP doubles its
 # pause, so a client repeats its SYN within the time it has waited, plus one second.
 RESCHEDULE_TIME: Final = 1.25
 MAX_RESCHEDULE_TIME: Final = 8.0
@@ -63,10 +62,18 @@ def expires_at_removal() -> bool:
 
 
 class FlowExpiry(Component):
-    """The component that turns the two switches on and off. `dataplane` is the name of the dataplane.
+    """The component that turns the two sysctls on and off. `dataplane` is the name of the dataplane.
 
-    `before_change` records what each service needs, `_needed_sysctls` derives the switches from that, and
-    `_set_sysctls` sets them.
+    `before_change` records what each service needs, and `_needed_sysctls` derives from that:
+
+    | sysctl | is on while |
+    |---|---|
+    | `expire_nodest_conn` | `_expiry_task` waits for the kernel to end the connections of a removed server |
+    | | `_reschedule_timer` runs, unless the writer is removing a server or a service |
+    | | there are `_servers_to_disconnect`, before Linux 5.9 |
+    | `expire_quiescent_template` | a service is in `_ending_persistence` |
+    | | a service is in `_ejecting`, and none is in `_keeping_persistence` |
+    | both | `lvs_move_flows` is set |
     """
 
     name: ClassVar[str] = "flow expiry"
@@ -75,20 +82,19 @@ class FlowExpiry(Component):
         self._balancer = balancer
         self._is_active = dataplane == IPVS
         self._switches = IpvsSwitches(state)
-        self._errors: dict[str, str] = {}  # by switch: why it could not be set
-        self._moves_flows = False  # `lvs_move_flows`, which keeps both switches on
+        self._errors: dict[str, str] = {}  # by sysctl: why it could not be set
+        self._moves_flows = False  # `lvs_move_flows`, which keeps both sysctls on
         self._is_configured = False  # False until the first table of this process has been written
 
-        # What the services need. `_servers_to_disconnect` has the servers whose connections are to end.
+        # What the services need.
         self._servers_to_disconnect: dict[ServiceState, set[Endpoint]] = {}
-        # These three sets contain only services with persistence.
-        self._ending_persistence: set[ServiceState] = set()  # with a server that is drained or on standby
-        self._ejecting: set[ServiceState] = set()  # with an ejected server
-        self._keeping_persistence: set[ServiceState] = (
-            set()
-        )  # with a server that must keep its clients at weight 0
+        # The persistent services with a server that is drained or on standby, that is ejected, and that must
+        # keep its clients at weight 0.
+        self._ending_persistence: set[ServiceState] = set()
+        self._ejecting: set[ServiceState] = set()
+        self._keeping_persistence: set[ServiceState] = set()
 
-        # The services without `redispatch`, which its switch affects too, as they were last logged.
+        # The services without `redispatch`, which its sysctl affects too, as they were last logged.
         self._logged_side_effects: list[str] = []
 
         # The work in progress.
@@ -97,9 +103,7 @@ class FlowExpiry(Component):
         # The servers whose connections are to end, but which were out of the table already.
         self._already_removed: list[tuple[ServiceKey, Destination]] = []
         self._reschedule_timer: asyncio.TimerHandle | None = None  # ends the effect of `reschedule_syns`
-        self._expiry_task: asyncio.Task[None] | None = (
-            None  # `_end_connections`; the switch is on while it runs
-        )
+        self._expiry_task: asyncio.Task[None] | None = None  # runs `_end_connections`
 
     async def prepare(self, config: Config) -> None:
         self._switches.namespace = config.global_defs.net_namespace_ipvs
@@ -146,7 +150,7 @@ class FlowExpiry(Component):
             yield Problem("flows_not_moved", what, ejecting, evidence, "drain or remove that server")
 
     def _log_side_effects(self, config: Config) -> None:
-        """Log which services without `redispatch` are affected by its switch, whenever that list changes."""
+        """Log which services without `redispatch` are affected by its sysctl, whenever that list changes."""
         blocks = config.virtual_servers if self._is_active and not self._moves_flows else ()
         is_used = any(vs.redispatch for vs in blocks)
         names = [vs_name(vs) for vs in blocks if is_used and not vs.redispatch]
@@ -167,11 +171,9 @@ class FlowExpiry(Component):
         ):
             if name in self._errors and service in services:
                 return f"cannot set net.ipv4.vs.{name}: {self._errors[name]}"
-        return (
-            "its flows are being moved"
-            if self._expiry_task is not None and service in self._servers_to_disconnect
-            else ""
-        )
+        if self._expiry_task is not None and service in self._servers_to_disconnect:
+            return "its flows are being moved"
+        return ""
 
     def reschedule_syns(self, waited: float) -> None:
         """Let IPVS choose another server for a repeated SYN whose server has weight 0.
@@ -196,7 +198,7 @@ class FlowExpiry(Component):
     def around_write(self, steps: Sequence[Step]) -> Iterator[None]:
         """Suspend `reschedule_syns` while the writer applies steps that remove a server or a service.
 
-        With the switch on, the removal would also end the connections of every other server that is out of
+        With the sysctl on, the removal would also end the connections of every other server that is out of
         the table.
         """
         self._is_writer_removing = any(isinstance(step, DeleteDestination | DeleteService) for step in steps)
@@ -216,7 +218,7 @@ class FlowExpiry(Component):
         return run_in(self._switches.namespace, lambda: read_sysctl(setting)) != "0"
 
     def before_change(self, service: ServiceState, decision: Decision) -> None:
-        """Set the switches for the pool that a service is about to get."""
+        """Set the sysctls for the pool that a service is about to get."""
         is_affected = decision.ends_persistence or service.vs.persistence_timeout
         is_affected = is_affected or any(
             service in services
@@ -230,6 +232,14 @@ class FlowExpiry(Component):
         if not self._is_active or not (is_affected or self._balancer.overrides.overrides.by_key):
             return
         before = self._needed_sysctls()
+        self._record_servers_to_disconnect(service)
+        self._record_persistence_needs(service, decision)
+        if self._is_expiry_pending and self._expiry_task is None:
+            self._expiry_task = start_loop(self._end_connections, self.name)
+        if self._needed_sysctls() != before:
+            self._set_sysctls()
+
+    def _record_servers_to_disconnect(self, service: ServiceState) -> None:
         known = self._servers_to_disconnect.pop(service, set())
         removed = {server.rs.endpoint for server in service.servers if loses_clients(service, server)}
         if removed:
@@ -237,6 +247,8 @@ class FlowExpiry(Component):
         for rs in service.vs.real_servers:
             if rs.endpoint in removed and rs.endpoint not in known:
                 self._schedule_expiry(service.vs, rs)
+
+    def _record_persistence_needs(self, service: ServiceState, decision: Decision) -> None:
         for services, applies in (
             (self._ending_persistence, decision.ends_persistence),
             (self._ejecting, decision.ejects),
@@ -245,10 +257,6 @@ class FlowExpiry(Component):
             services.discard(service)
             if service.vs.persistence_timeout and applies:
                 services.add(service)
-        if self._is_expiry_pending and self._expiry_task is None:
-            self._expiry_task = start_loop(self._end_connections, self.name)
-        if self._needed_sysctls() != before:
-            self._set_sysctls()
 
     def _schedule_expiry(self, vs: VirtualServer, rs: RealServer) -> None:
         """Plan the end of a server's connections.
@@ -271,7 +279,7 @@ class FlowExpiry(Component):
 
     async def _end_connections(self) -> None:
         """Wait until the table has changed and the kernel has ended the connections. Then reset the
-        switch.
+        sysctl.
         """
         writer = self._balancer.writer
         while self._is_expiry_pending:
@@ -310,12 +318,12 @@ class FlowExpiry(Component):
                 return
 
     def _needed_sysctls(self) -> set[str]:
-        """Return the switches that have to be on now."""
+        """Return the sysctls that have to be on now."""
         reschedules = self._reschedule_timer and not self._is_writer_removing
         ends_connections = (
             self._expiry_task or reschedules or (self._servers_to_disconnect and not expires_at_removal())
         )
-        # An ejection alone does not get the switch if that would also move the clients of a server that must
+        # An ejection alone does not get the sysctl if that would also move the clients of a server that must
         # keep them. `problems` reports that conflict.
         ends_templates = self._ending_persistence or (self._ejecting and not self._keeping_persistence)
         needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: ends_templates}
@@ -326,11 +334,11 @@ class FlowExpiry(Component):
             return
         wanted = self._needed_sysctls()
         if self._servers_to_disconnect and EXPIRE_CONNECTIONS in self._errors:
-            # The switch could not be set, so the connections still exist. Retry.
+            # The sysctl could not be set, so the connections still exist. Retry.
             wanted.add(EXPIRE_CONNECTIONS)
         self._switches.require(wanted)
         writer = self._balancer.writer
-        # `server_order` postpones reordering servers while the switch is on. Once it is off, let the writer
+        # `server_order` postpones reordering servers while the sysctl is on. Once it is off, let the writer
         # retry.
         if self._balancer.order.blockers and not writer.closed and not self.removal_ends_connections():
             writer.mark_all_dirty()

@@ -11,7 +11,7 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.health.saved_state import Due, SavedState, encode_service
@@ -34,6 +34,14 @@ MAX_DUTY_CYCLE: Final = 0.1  # of the time that writing may take
 # Seconds by which `mark_confirmed` delays a write, for each virtual server of the node.
 CONFIRMATION_DELAY: Final = 0.01
 MAX_WRITE_INTERVAL: Final = 60.0  # seconds
+
+
+class HealthFile(NamedTuple):
+    """The parsed content of FILE."""
+
+    age: float  # seconds
+    health: SavedState
+    statistics: Mapping[str, Any]
 
 
 class HealthStore:
@@ -182,8 +190,8 @@ class HealthStore:
         await self.write()
 
 
-def _parse(document: Json, now: float, wall: float) -> tuple[float, SavedState, Mapping[str, Any]]:
-    """Return the age in seconds, the virtual servers and the statistics. Raises ValueError."""
+def _parse(document: Json, now: float, wall: float) -> HealthFile:
+    """Parse the file. `now` is on the clock of the checks, and `wall` is Unix time. Raises ValueError."""
     written = document.get("written")
     services = document.get("services")
     statistics = document.get("statistics")
@@ -198,4 +206,4 @@ def _parse(document: Json, now: float, wall: float) -> tuple[float, SavedState, 
     # `written + age` is the present time on the clock that the last daemon used, so its saved times stay
     # valid.
     saved = SavedState(services, now, written + age, has_booted=has_booted)
-    return age, saved, statistics if isinstance(statistics, dict) else {}
+    return HealthFile(age, saved, statistics if isinstance(statistics, dict) else {})

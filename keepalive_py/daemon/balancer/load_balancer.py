@@ -144,6 +144,8 @@ class LoadBalancer:
             state, lambda: self.services, engine.clock, self.probes.next_run, self.statistics
         )
 
+    # ------------------------------------------------------------ start
+
     async def adopt(self) -> None:
         """Continue with the kernel's table. Services of the last process that are not configured any more
         will be removed. Raises KeepaliveError, OSError."""
@@ -163,8 +165,9 @@ class LoadBalancer:
         saved = self.health_store.load()
         table = self.writer.mirror.present
         fwmarks = await self.desired.allocate_fwmarks(config, table)
-        # At a takeover from keepalived, the table says which servers are up. Otherwise the saved health does.
-        recall = recall_from(table, config, fwmarks) if table and self._host.is_takeover() else saved.restore
+        recall: lifecycle.Recall = saved.restore
+        if table and self._host.is_takeover():
+            recall = recall_from(table, config, fwmarks)  # keepalived's table says which servers are up
         services, events = lifecycle.start(
             config,
             self.engine.clock(),
@@ -207,6 +210,8 @@ class LoadBalancer:
                 await time_slice.checkpoint()
         elif changed:
             log.info(describe_activation(changed))
+
+    # ------------------------------------------------------------ reload and stop
 
     async def reload(self, loaded: LoadedConfig, config: Config, *, is_pool_change: bool = False) -> None:
         """Switch to a new configuration. `config` is `loaded.config` with the servers of its pools filled in.
@@ -254,12 +259,15 @@ class LoadBalancer:
         self.health_store.mark_dirty(changed)
         self.guards.forget(outdated)
         self.guards.watch(changed)
+        self._schedule_write(changed, has_same_keys=has_same_keys)
+        return changed
+
+    def _schedule_write(self, changed: Sequence[ServiceState], *, has_same_keys: bool) -> None:
         if has_same_keys:
             for service in changed:
                 self.writer.mark_dirty(self.index[service])
         else:  # services may have to leave the table
             self.writer.mark_all_dirty()
-        return changed
 
     async def change_pools(self, loaded: LoadedConfig, change: PoolChange) -> None:
         """Change the real servers of some virtual servers, without the cost of looking at all the others.
@@ -337,6 +345,8 @@ class LoadBalancer:
                 await self.table_task.clear(settings)
                 remember_owned(self._state, self.table_task.left_behind)
         return events
+
+    # ------------------------------------------------------------ changes of health
 
     def on_check_result(self, checker: CheckerState, verdict: Verdict, started: float, ended: float) -> float:
         """Handle the result of a check. Returns the seconds until its next run."""
@@ -423,6 +433,8 @@ class LoadBalancer:
             events += settle(service, self.engine.clock(), Reason.OPERATOR)
         if services:
             self.on_pools_changed(services, events)
+
+    # ------------------------------------------------------------ for the status and the event log
 
     def name_of(self, spelling: str) -> str | None:
         """Return the `name` of a virtual server, given the text that the log or the table uses for it."""

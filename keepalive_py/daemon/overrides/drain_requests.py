@@ -91,6 +91,19 @@ class DrainRequests:
     def describe(self) -> list[shapes.Json]:
         """Return all drains, each with the state of its addresses and of their export by BGP."""
         states = {str(address): state.value for address, state in self._node.states().items()}
+        exports = self._describe_exports(states)
+        described: list[shapes.Json] = []
+        for name in self._node.drains.current:
+            for drain in self._node.drains.all_of(name, time.time()):
+                row = _as_json(name, drain)
+                row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
+                row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
+                described.append(row)
+        return described
+
+    def _describe_exports(self, states: Mapping[str, str]) -> dict[str, dict[str, str]]:
+        """Return by address whether BGP still exports it. `states` has the addresses that this node
+        manages."""
         exports = {
             str(managed.address): {"state": managed.export.state.value, "evidence": managed.export.evidence}
             # Several features can manage one address. The list is reversed so that the first of them wins in
@@ -102,14 +115,7 @@ class DrainRequests:
             if vip not in states:
                 evidence = f"{vip} is still exported, and in no `prefix` of bgp_announcer"
                 exports[vip] = {"state": ExportState.NOT_VERIFIED.value, "evidence": evidence}
-        described: list[shapes.Json] = []
-        for name in self._node.drains.current:
-            for drain in self._node.drains.all_of(name, time.time()):
-                row = _as_json(name, drain)
-                row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
-                row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
-                described.append(row)
-        return described
+        return exports
 
     def _require_managed(self, name: str) -> None:
         """Raise ApiError unless BGP or VRRP manages this address on this node."""

@@ -35,6 +35,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 __all__ = ["OverrideRequests", "no_such_reason", "target_of"]
 
 SYNC_TIMEOUT: Final = 5.0  # seconds
+ALL_SERVICES: Final = ""  # in a key, instead of a virtual server
 MAX_NAMED: Final = 5  # virtual servers in an error text
 MAX_CHOICES: Final = 200  # names in an error answer
 COUNTED: Final = ("active_connections", "inactive_connections")
@@ -91,28 +92,7 @@ class OverrideRequests:
         In the answer, `replaced` are the overrides that have ended for the new ones, and `prevailing` those
         that stay in force instead of the new ones.
         """
-        action = Action(request["action"])
-        if (action is Action.WEIGHT) != (request["weight"] is not None):
-            raise bad_request("bad-value", "`weight` belongs to the action weight, and to no other")
-        now = time.time()
-        seconds = request["seconds"]
-        created_at = self._store.overrides.next_timestamp(now)
-        overrides = [
-            Override(
-                action=action,
-                service=service,
-                server=server,
-                weight=request["weight"] or 0,
-                by=by,
-                reason=request["reason"],
-                created_at=created_at,
-                expires_at=round(now + seconds, 3) if seconds else 0.0,
-                cluster=self._membership is not None and not request["local"],
-                by_team=self._team_services is not None,
-                keep_others=bool(request.get("keep_others")),
-            )
-            for service, server in self._find_keys(str(request["service"]), str(request["server"]))
-        ]
+        overrides = self._build_overrides(request, by)
         for override in overrides:
             if reason := impossible_override(override, self._balancer.writer.dataplane.name):
                 raise bad_request("bad-value", reason)
@@ -136,6 +116,31 @@ class OverrideRequests:
             "persisted": persisted,
             "applied": await self._wait_applied(),
         }
+
+    def _build_overrides(self, request: Mapping[str, Any], by: str) -> list[Override]:
+        """Return one override for each target of the request. They differ only in their keys."""
+        action = Action(request["action"])
+        if (action is Action.WEIGHT) != (request["weight"] is not None):
+            raise bad_request("bad-value", "`weight` belongs to the action weight, and to no other")
+        now = time.time()
+        seconds = request["seconds"]
+        created_at = self._store.overrides.next_timestamp(now)
+        return [
+            Override(
+                action=action,
+                service=service,
+                server=server,
+                weight=request["weight"] or 0,
+                by=by,
+                reason=request["reason"],
+                created_at=created_at,
+                expires_at=round(now + seconds, 3) if seconds else 0.0,
+                cluster=self._membership is not None and not request["local"],
+                by_team=self._team_services is not None,
+                keep_others=bool(request.get("keep_others")),
+            )
+            for service, server in self._find_keys(str(request["service"]), str(request["server"]))
+        ]
 
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
         """End the overrides with one reason. Overrides with other reasons stay, and the answer names them."""
@@ -193,23 +198,7 @@ class OverrideRequests:
         if counts:
             await self._count_servers(context, overrides, counts)
         is_known = all(counted.knows_open_connections for counted in context.counters.values())
-        # The services that the selector matches, where "" is an override for all services; and the team's own
-        # services.
-        services = {"", selector.service, *self._service_labels(selector)}
-        team_services = self._service_labels(Selector())
-        selected = []
-        for override in overrides:
-            if override.key not in counts:  # it was created during the counting
-                continue
-            is_visible = (
-                self._team_services is None
-                or counts[override.key]["servers"]
-                or override.service in team_services
-            )
-            has_server = not selector.server or _matches_server(selector.server, override.server)
-            has_service = not selector.service or override.service in services
-            if is_visible and has_server and has_service:
-                selected.append(override)
+        selected = self._select_overrides(overrides, selector, counts)
         return [
             {
                 **override.as_json(),
@@ -226,6 +215,27 @@ class OverrideRequests:
                 selected, await self._count_remaining(selected, context), strict=True
             )
         ]
+
+    def _select_overrides(
+        self, overrides: Overrides, selector: Selector, counts: Mapping[Key, Counter[str]]
+    ) -> list[Override]:
+        """Return the counted overrides that match the selector, and that the caller may see."""
+        services = {ALL_SERVICES, selector.service, *self._service_labels(selector)}
+        team_services = self._service_labels(Selector())
+        selected = []
+        for override in overrides:
+            if override.key not in counts:  # it was created during the counting
+                continue
+            is_visible = (
+                self._team_services is None
+                or counts[override.key]["servers"]
+                or override.service in team_services
+            )
+            has_server = not selector.server or _matches_server(selector.server, override.server)
+            has_service = not selector.service or override.service in services
+            if is_visible and has_server and has_service:
+                selected.append(override)
+        return selected
 
     async def _count_remaining(self, overrides: list[Override], context: SnapshotContext) -> list[Remaining]:
         """Count the connections that `drain --wait` waits for. The context's counters may be older than a
@@ -273,6 +283,8 @@ class OverrideRequests:
                 counts[override.key].update(servers=1, **{name: counters.get(name) or 0 for name in COUNTED})
             await time_slice.checkpoint()
 
+    # ------------------------------------------------------------ from the names in a request to keys
+
     def _service_labels(self, selector: Selector) -> set[str]:
         """Return the selected virtual servers as overrides spell them."""
         return {vs_name(service.vs) for service in selector.services(self._visible_services)}
@@ -295,19 +307,21 @@ class OverrideRequests:
             list(selector.services(self._services_with(self._visible_services, [server]))), server
         )
         if not keys:
-            services = list(selector.services(self._visible_services))
-            if not services:
-                names = [vs_name(known.vs) for known in self._visible_services[:MAX_CHOICES]]
-                names += [known.vs.name for known in self._visible_services[:MAX_CHOICES] if known.vs.name]
-                raise not_found("virtual server", service, names)
-            names = []
-            for selected in services[:50]:
-                names += [str(state.rs.endpoint) for state in selected.servers]
-            raise not_found("real server", server, names[:MAX_CHOICES])
-        # An operator's request without a service applies to all services, which the key "" says.
+            raise self._unknown_target(selector, service, server)
         if not service and self._team_services is None:
-            return [("", name) for name in dict.fromkeys(name for _, name in keys)]
+            return [(ALL_SERVICES, name) for name in dict.fromkeys(name for _, name in keys)]
         return list(dict.fromkeys(keys))
+
+    def _unknown_target(self, selector: Selector, service: str, server: str) -> ApiError:
+        services = list(selector.services(self._visible_services))
+        if not services:
+            names = [vs_name(known.vs) for known in self._visible_services[:MAX_CHOICES]]
+            names += [known.vs.name for known in self._visible_services[:MAX_CHOICES] if known.vs.name]
+            return not_found("virtual server", service, names)
+        names = []
+        for selected in services[:50]:
+            names += [str(state.rs.endpoint) for state in selected.servers]
+        return not_found("real server", server, names[:MAX_CHOICES])
 
     def _find_existing(self, service: str, server: str) -> list[Key]:
         """Return the keys of existing overrides, also of servers that are not configured any more.
@@ -316,7 +330,7 @@ class OverrideRequests:
         services = self._visible_services
         service_names = self._service_labels(self._balancer.select(service))
         if self._team_services is None:
-            service_names = service_names | {service} if service else {""}
+            service_names = service_names | {service} if service else {ALL_SERVICES}
         server_names = {name for _, name in _matching_keys(self._services_with(services, [server]), server)}
         return [
             (its_service, its_server)
@@ -324,6 +338,8 @@ class OverrideRequests:
             if its_service in service_names
             and (its_server in server_names or _matches_server(server, its_server))
         ]
+
+    # ------------------------------------------------------------ validation
 
     def _refuse_foreign_services(self, keys: Iterable[Key]) -> None:
         """Raise ApiError if a team's override would also apply to a virtual server that is not the team's.
@@ -353,7 +369,9 @@ class OverrideRequests:
         after = self._store.overrides.after(new)
         applying = dict.fromkeys(self._in_force_for(after, new))
         prevailing = [override for override in applying if override.action_text() != new[0].action_text()]
-        if prevailing and len(prevailing) == len(applying) and not new[0].strictness:
+        has_no_effect = bool(prevailing) and len(prevailing) == len(applying)
+        takes_servers_out = new[0].strictness > 0
+        if has_no_effect and not takes_servers_out:
             self._refuse_locked(prevailing, by)
             others = [
                 f"{other.action_text()} for {other.target_text()} by {other.by}" for other in prevailing
@@ -435,7 +453,7 @@ def _in_table(service: ServiceState) -> list[Endpoint]:
 def _has_a_server(service: ServiceState, overrides: Overrides) -> bool:
     """Return whether a real server could serve under these overrides.
 
-    A server counts if it is up, or is kept in the pool despite its failure (`kept_despite_failure`). One that
+    A server counts if it is up, or is kept in the pool despite its failure. One that
     flap damping suppresses counts too, because it would return to an empty pool.
     """
     able = (
