@@ -96,7 +96,7 @@ class Reload:
         return await asyncio.shield(self.outcome)
 
     def stop_trial(self, reason: str) -> None:
-        """Make the request's trial fail, unless it has a verdict already. A reload without a trial is
+        """Make the request's trial fail, unless it has ended already. A reload without a trial is
         unaffected.
         """
         if self.request.trial_seconds is not None and not self.stopped.done():

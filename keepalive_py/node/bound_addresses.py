@@ -1,7 +1,7 @@
 """`vip_bind_dev`: keep a virtual address on an interface while one of its virtual servers has its quorum.
 
 A routing daemon announces the address from there. The address is also removed while it is drained, or while
-this node cannot forward it. A *place* is a pair of an address and the name of an interface.
+this node cannot forward it.
 
 As in the forks of keepalived that have the keyword, an address that another program added is removed too:
 after a takeover, that program was the replaced keepalived.
@@ -13,7 +13,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import ClassVar, Final
+from typing import ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
@@ -39,6 +39,13 @@ FILE: Final = "bound_addresses.json"
 MARK: Final = Mark(0x4E)
 MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
 UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask the routing daemon")
+
+
+class Binding(NamedTuple):
+    """An address on an interface."""
+
+    address: Address
+    interface: str
 
 
 class BoundAddresses(Component):
@@ -68,8 +75,8 @@ class BoundAddresses(Component):
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._condition = Condition()
-        # The places that VRRP has, and the problems about those that `vip_bind_dev` names too.
-        self._vrrp_bindings: set[tuple[Address, str]] = set()
+        # The bindings that VRRP has, and the problems about those that `vip_bind_dev` names too.
+        self._vrrp_bindings: set[Binding] = set()
         self._conflicts = Condition()
 
     async def configure(self, config: Config) -> None:
@@ -99,14 +106,14 @@ class BoundAddresses(Component):
                 self._is_ownership_loaded = True
 
     def _leave_to_vrrp(self, config: Config) -> None:
-        """Note the places that VRRP has, which `vip_bind_dev` then leaves alone.
+        """Note the bindings that VRRP has, which `vip_bind_dev` then leaves alone.
 
         Two owners would keep adding and removing the same address.
         """
         self._vrrp_bindings = set()
         for instance in config.vrrp_instances.values():
             for line in (*instance.virtual_addresses, *instance.excluded_addresses):
-                self._vrrp_bindings.add((line.address, line.interface or instance.interface))
+                self._vrrp_bindings.add(Binding(line.address, line.interface or instance.interface))
         what = "`vip_bind_dev` is ignored, because a vrrp_instance has the address on that interface"
         remedy = "remove one of the two; with `track_service`, VRRP follows the quorum"
         problems = []
@@ -116,8 +123,8 @@ class BoundAddresses(Component):
                     problems.append(Problem("vip_not_bound", what, str(address), remedy=remedy))
         self._conflicts.set(problems)
 
-    def _bindings_without_vrrp(self, services: Iterable[ServiceState]) -> Iterator[tuple[Address, str]]:
-        """Yield the places of these services, without those that VRRP has."""
+    def _bindings_without_vrrp(self, services: Iterable[ServiceState]) -> Iterator[Binding]:
+        """Yield the bindings of these services, without those that VRRP has."""
         for service in services:
             for binding in _bindings(service):
                 if binding not in self._vrrp_bindings:
@@ -194,8 +201,8 @@ class BoundAddresses(Component):
         log_lines: dict[Address, str] = {}  # a line for the log for each moved address
 
         # Runs in the thread of `placement.kernel`. AddressPlacement maps positions to interfaces; here each
-        # interface name is its own position. All configured places are adoptable, so they are removed even if
-        # another program has added them.
+        # interface name is its own position. All configured bindings are adoptable, so they are removed even
+        # if another program has added them.
         def apply_in_thread() -> tuple[list[str], set[Address]]:
             placement.adoptable = configured
             names = {name for _, name in configured} | self._ownership.interfaces()
@@ -218,6 +225,9 @@ class BoundAddresses(Component):
             log.info(text, address=str(address))
         if log_lines:
             self._node.on_change()
+        self._report_refusals(refusals)
+
+    def _report_refusals(self, refusals: Sequence[str]) -> None:
         what = "cannot change the addresses of `vip_bind_dev`"
         remedy = "correct the name, or create the interface"
         # Only the first refusal becomes a problem. While there is one, `retry` calls `wake` again after a
@@ -228,6 +238,6 @@ class BoundAddresses(Component):
         self._condition.retry(self.wake)
 
 
-def _bindings(service: ServiceState) -> Iterator[tuple[Address, str]]:
+def _bindings(service: ServiceState) -> Iterator[Binding]:
     device = service.vs.vip_device or ""
-    return ((address, device) for address in service.virtual_addresses())
+    return (Binding(address, device) for address in service.virtual_addresses())

@@ -1,6 +1,6 @@
-"""The store of the drains of virtual addresses: who ordered them, why, and until when.
+"""The store of the drains of virtual addresses: who asked for them, why, and until when.
 
-A *drain* is an operator's order to move the clients of an address, or of the whole node, to other nodes.
+A *drain* is an operator's request to move the clients of an address, or of the whole node, to other nodes.
 Drains are saved, so that a drained node is still drained after a reboot. The file is in the daemon's state
 directory. If the daemon has none, it is in the announcer's state directory. Drains that are found in the
 other of these directories, or in the separate file that VRRP once had, are moved into the file.
@@ -83,7 +83,6 @@ class Drains:
         self._state = state
         self._on_change = on_change
         self._is_dirty = False
-        # The paths of the directories that `load` has read.
         self._loaded_directories: set[str] = set()
         self._obsolete_files: list[
             tuple[StateDirectory, Format]
@@ -116,23 +115,27 @@ class Drains:
         """Add the saved drains of the directories that were not read yet."""
         announcer = StateDirectory(announcer_directory)
         async with self._lock:
-            # The daemon has no state directory, and the announcer's is new or has changed: move the file
-            # there.
             if not self._state and announcer and announcer.path != self.directory.path:
-                if self.current:
-                    self._obsolete_files.append((self.directory, FILE))
-                    self._replace_all(self._by_name)  # so that they are saved in the new directory
-                self.directory = announcer
+                self._move_file_to(announcer)
             for directory in (self._state, announcer):
                 if directory and directory.path not in self._loaded_directories:
-                    self._loaded_directories.add(directory.path)
-                    reading = disk.start(directory.path, partial(self._read_files, directory))
-                    # If the disk is slow, go on without the saved drains, and merge them when they arrive.
-                    if await reading.wait_async():
-                        self._restore(reading.result())
-                    else:
-                        self._late_restores.append(start_task(self._restore_late(reading), "saved drains"))
+                    await self._load_directory(directory)
         await self.save()
+
+    def _move_file_to(self, directory: StateDirectory) -> None:
+        if self.current:
+            self._obsolete_files.append((self.directory, FILE))
+            self._replace_all(self._by_name)  # so that they are saved in the new directory
+        self.directory = directory
+
+    async def _load_directory(self, directory: StateDirectory) -> None:
+        self._loaded_directories.add(directory.path)
+        reading = disk.start(directory.path, partial(self._read_files, directory))
+        if await reading.wait_async():
+            self._restore(reading.result())
+        else:
+            # The disk is slow. Go on without the saved drains, and merge them when they arrive.
+            self._late_restores.append(start_task(self._restore_late(reading), "saved drains"))
 
     async def _restore_late(self, reading: disk.Job[ByName]) -> None:
         self._restore(await reading.result_whenever())

@@ -10,8 +10,15 @@ whole node.
   `CALLER_SHARE` seconds later, apart from a small reserve.
 - Operators never wait for readers.
 
-These limits are `Lane` objects, which work like token buckets (`lanes`). The work of a request outside the
-computation, such as sending the response, is charged to the same shares: see `ResponseCache.account_of`.
+Each limit is a `Lane`, which works like a token bucket of processor time:
+
+| lane | share | who waits in it | what is charged to it |
+|---|---|---|---|
+| requests of NAME | CALLER_SHARE | each request of that reader | its requests, such as sending a response |
+| requests | REQUESTS_SHARE | each request of any reader | their requests |
+| reader NAME | CALLER_SHARE | each computation for that reader | its requests and computations |
+| readers | READERS_SHARE | each computation for any reader | their requests and computations |
+| operators | all | each computation for an operator | nothing |
 """
 
 from __future__ import annotations
@@ -147,14 +154,12 @@ class ResponseCache:
         async with caller_lane.lock:
             if self._find(key, newer_than) is None:
                 await caller_lane.wait_for_credit()
-            # The computation waits in `readers_lane`, and is charged to both `readers_lane` and
-            # `caller_lane`.
             return await self._start_in_lane(
-                readers_lane, key, compute, newer_than, readers_lane, caller_lane
+                readers_lane, key, compute, newer_than, charged=(readers_lane, caller_lane)
             )
 
     async def _start_in_lane(
-        self, lane: Lane, key: Hashable, compute: Compute, newer_than: int, *charged: Lane
+        self, lane: Lane, key: Hashable, compute: Compute, newer_than: int, charged: tuple[Lane, ...] = ()
     ) -> Entry:
         """Wait for credit in `lane`, and start the computation unless another request has started it."""
         async with lane.lock:

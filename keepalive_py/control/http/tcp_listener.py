@@ -138,19 +138,24 @@ class TcpListener:
             if self.server is not None and is_listening:
                 configure_limits(self.server.limiter, block, context)
         if not is_listening:
-            await load_server()
-            from keepalive_py.control.http import server
-            from keepalive_py.control.http.application import Api
-
-            authenticator = TokenAuthenticator(tokens, log.event)
-            api = Api(self.host, server.RESOURCES, authenticator.identify, self.internal_error)
-            configure_limits(api.limiter, block, context)
-            # Open the new listener before closing the old one, so that a failure leaves the old one running.
-            started = await server.serve_tcp(api, block.listen)
-            await self._stop()
-            self.server = started
-            self.authenticator = authenticator
+            await self._replace_server(block, tokens, context)
         self.block = block
+
+    async def _replace_server(
+        self, block: ControlApi, tokens: Tokens, context: ssl.SSLContext | None
+    ) -> None:
+        await load_server()
+        from keepalive_py.control.http import server
+        from keepalive_py.control.http.application import Api
+
+        authenticator = TokenAuthenticator(tokens, log.event)
+        api = Api(self.host, server.RESOURCES, authenticator.identify, self.internal_error)
+        configure_limits(api.limiter, block, context)
+        # Open the new listener before closing the old one, so that a failure leaves the old one running.
+        started = await server.serve_tcp(api, block.listen)
+        await self._stop()
+        self.server = started
+        self.authenticator = authenticator
 
     async def _stop(self) -> None:
         server = self.server

@@ -61,6 +61,12 @@ class ControlSocketService(Component):
 class ControlSocket:
     """The listening unix socket, and the HTTP server that starts with its first client.
 
+    ```
+    open -> wait for a client -> `_start` -+-> serving
+                   ^                       |
+                   +------- failed --------+
+    ```
+
     If a step fails, its `Condition` reports a problem and retries, and the daemon keeps running.
     """
 
