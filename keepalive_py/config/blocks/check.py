@@ -310,9 +310,7 @@ def inherit(block: type, values: dict[str, Any], outer: Sequence[Mapping[str, An
 
     An inheritable field comes from the first mapping in `outer` that has it. Otherwise a field gets the value
     in the class's `DEFAULTS`, or else the default of its keyword."""
-    same_as_fields: list[
-        tuple[str, str]
-    ] = []  # fields whose default is another field, which may not be set yet
+    same_as_fields: list[tuple[str, str]] = []  # resolved last: the other field may not be set yet
     for name, inherits, value in _field_defaults(block):
         if name in values:
             continue
