@@ -35,10 +35,8 @@ TOLERATED_PART: Final = 0.1
 MIN_LOST_PART: Final = 0.25
 MIN_BLOCKED: Final = 0.1
 THREAD_TIME: Final = 0.005  # s of processor time that an ordinary run takes in a thread
-CERTAIN_FAILURES: Final = (
-    Reason.REFUSED,
-    Reason.UNREACHABLE,
-)  # failures that a delay in the worker cannot cause
+# Failures that a delay in the worker cannot cause.
+CERTAIN_FAILURES: Final = (Reason.REFUSED, Reason.UNREACHABLE)
 DELAYED_BY_WORKER: Final = Unknown(
     Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check"
 )
@@ -141,9 +139,8 @@ class ConcurrentRuns:
         time.
         """
         now = time.monotonic()
-        self._blocking_bucket = (
-            max(0.0, self._blocking_bucket - TOLERATED_PART * (now - self._blocked_at)) + seconds
-        )
+        drained = TOLERATED_PART * (now - self._blocked_at)
+        self._blocking_bucket = max(0.0, self._blocking_bucket - drained) + seconds
         self._blocked_seconds = self._blocked_seconds + seconds
         self._blocked_at = now
         if self._blocking_bucket > MAX_BLOCKED:

@@ -157,11 +157,10 @@ class AdvertExchange:
                 text = f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}"
                 log.info(text, peer=str(packet.source), interface=endpoint.interface)
             return None
-        port = (
-            ports[0]
-            if len(ports) == 1
-            else max(ports, key=lambda candidate: _match_with_router(candidate, packet))
-        )
+        if len(ports) == 1:
+            port = ports[0]
+        else:
+            port = max(ports, key=lambda candidate: _match_with_router(candidate, packet))
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
             start = AH_LENGTH if endpoint.protocol == PROTOCOL_AH else 0
             _record_other_master(port, packet.content[start:], now)
