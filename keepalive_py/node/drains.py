@@ -84,9 +84,7 @@ class Drains:
         self._on_change = on_change
         self._is_dirty = False
         self._loaded_directories: set[str] = set()
-        self._obsolete_files: list[
-            tuple[StateDirectory, Format]
-        ] = []  # files to remove after the next saving
+        self._obsolete_files: list[tuple[StateDirectory, Format]] = []  # removed after the next save
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._late_restores: list[asyncio.Task[None]] = []

@@ -322,11 +322,9 @@ class PoolMembership:
         if not self._is_drained(endpoint, leaver.since, observed):
             return leaver
         # ENDED is only needed to cut the remaining connections. An unknown count is None, not 0.
-        return (
-            None
-            if observed.connections.get(endpoint) == 0
-            else leaver.moved_to(Departure.ENDED, observed.now)
-        )
+        if observed.connections.get(endpoint) == 0:
+            return None
+        return leaver.moved_to(Departure.ENDED, observed.now)
 
     def _is_drained(self, endpoint: Endpoint, since: float, observed: Observations) -> bool:
         drained_for = observed.now - since

@@ -73,9 +73,7 @@ class TcpListener:
         self.condition = Condition()
         self._lock = asyncio.Lock()
         self._deferred = Deferred()  # postpones the listener until the kernel has random numbers for OpenSSL
-        self._last_tokens_file: TokensFile | None = (
-            None  # the tokens file as the last start or reload found it
-        )
+        self._last_tokens_file: TokensFile | None = None  # as the last start or reload found it
 
     async def find_new_mistakes(self, block: ControlApi) -> list[str]:
         """Return why an edit of the tokens would not take effect. A file that was just as broken at the last

@@ -83,9 +83,7 @@ class SnmpComponent(Component):
         self._agent_settings: AgentSettings | None = None  # None before the first `prepare`
         # The VRRP instances for traps. Those that a reload has just deleted stay, for their last trap.
         self._instances: dict[str, VrrpInstance] = {}
-        self._services_by_name: dict[
-            str, ServiceState | None
-        ] = {}  # a cache for traps, by name; None: removed
+        self._services_by_name: dict[str, ServiceState | None] = {}  # a cache for traps; None: removed
         self._up_since: dict[str, float] = {}  # by instance: monotonic time at which it began to work
         self._new_masters: set[str] = set()  # instances for which `_report_masters` has yet to send traps
         self._reporter: asyncio.Task[None] | None = None

@@ -112,9 +112,7 @@ class ConfigHistory:
         self.holds = Holds(directory)
         self.current: Generation | None = None  # the running one
         self._directory = directory
-        self._last_save_arguments: tuple[LoadedConfig, float, int] | None = (
-            None  # the arguments of the last `save`
-        )
+        self._last_save_arguments: tuple[LoadedConfig, float, int] | None = None
 
     @property
     def is_saved(self) -> bool:
