@@ -72,6 +72,9 @@ class Notifier(Component):
         self.service_scripts = NotifyScripts(launch, self.scripts.failures)
         self.mailer = Mailer(self.settings.mail, transmit=transmit)
         self.fifos: dict[NotifyFifo, KeptFifo] = {}
+        # Which of them get the events of the load balancer, and which those of VRRP.
+        self._lvs_fifos: list[NotifyFifo] = []
+        self._vrrp_fifos: list[NotifyFifo] = []
 
     async def prepare(self, config: Config) -> None:
         """Use the settings of `config`. This comes early, so that they apply to the events of the reload too.
@@ -81,7 +84,8 @@ class Notifier(Component):
         has_other_user = _script_account(self.settings) != _script_account(config.global_defs)
         self.settings = config.global_defs
         self.mailer.configure(self.settings.mail)
-        configured = self._configured_fifos()
+        self._lvs_fifos, self._vrrp_fifos = self._configured_fifos()
+        configured = dict.fromkeys(self._lvs_fifos + self._vrrp_fifos)
         for settings in list(self.fifos):
             if settings not in configured or (has_other_user and settings.script):
                 self.fifos.pop(settings).close()
@@ -138,14 +142,13 @@ class Notifier(Component):
         line = event_messages.fifo_line(event)
         if line is not None:
             for settings, fifo in self.fifos.items():
-                # Events of the load balancer go to every FIFO except the one that is only for VRRP.
-                if settings != self.settings.vrrp_notify_fifo:
+                if settings in self._lvs_fifos:
                     fifo.write(f"{line}\n")
 
     def write_vrrp_line(self, line: str) -> None:
         """Write an event of VRRP to every FIFO except the one that is only for the load balancer."""
         for settings, fifo in self.fifos.items():
-            if settings != self.settings.lvs_notify_fifo:
+            if settings in self._vrrp_fifos:
                 fifo.write(f"{line}\n")
 
     def send_mail(self, subject: str, body: str) -> None:
@@ -157,15 +160,20 @@ class Notifier(Component):
         if text is not None:
             self.mailer.send(MailMessage(text.subject, text.body, self.wall_time()))
 
-    def _configured_fifos(self) -> list[NotifyFifo]:
+    def _configured_fifos(self) -> tuple[list[NotifyFifo], list[NotifyFifo]]:
+        """Return the FIFOs for the events of the load balancer, and those for the events of VRRP.
+
+        A FIFO is in both lists if it is the common one, or if the two other keywords both name it.
+        """
         common = self.settings.notify_fifo
         lvs = self.settings.lvs_notify_fifo
+        vrrp = self.settings.vrrp_notify_fifo
         if common is not None and lvs is not None and common.path == lvs.path:
             log.event(
                 f"notify FIFO {lvs.path} has been specified for global and LVS FIFO - ignoring LVS FIFO"
             )
             lvs = None
-        return [fifo for fifo in (common, lvs, self.settings.vrrp_notify_fifo) if fifo is not None]
+        return [fifo for fifo in (common, lvs) if fifo], [fifo for fifo in (common, vrrp) if fifo]
 
     def _open_fifo(self, settings: NotifyFifo) -> Fifo:
         """Raises FifoError."""
