@@ -34,6 +34,7 @@ from keepalive_py.system import log
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.log import LogOnce
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["ModuleManager", "block_of"]
 
@@ -144,8 +145,7 @@ class ModuleManager(Component):
 
     async def close(self, *, keep_table: bool = False) -> None:
         if self._task is not None:
-            self._task.cancel()
-            await asyncio.gather(self._task, return_exceptions=True)
+            await cancel_and_wait([self._task])
 
     def status(self) -> Mapping[str, Any]:
         return {name: state.as_row() for name, state in self.states.items()}

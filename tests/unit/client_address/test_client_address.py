@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import Any
 
@@ -197,3 +198,16 @@ async def test_without_a_block_nothing_is_known(modules: ModuleManager) -> None:
     assert modules.status_of("toa") is None
     assert modules.status() == {}
     assert modules.health() is Tristate.YES
+
+
+@pytest.mark.parametrize("turns", range(4))
+async def test_a_stop_just_after_a_reload_ends(modules, turns):
+    await modules.configure(loaded(WANTED).config)
+    await modules.wait_checked()
+    await modules.configure(loaded("").config)
+    for _ in range(turns):  # the reload takes a few turns of the loop to wake the task
+        await asyncio.sleep(0)
+
+    async with asyncio.timeout(5):
+        await modules.close()
+    assert modules._task.cancelled()
