@@ -42,10 +42,11 @@ def save_syn(proc: Path = Path("/proc")) -> int:
             if listening[namespace] <= done:
                 continue
             for descriptor in (process / "fd").iterdir():
-                name = os.readlink(descriptor)
-                if name in listening[namespace] and name not in done:
-                    _save_syn(int(process.name), int(descriptor.name))
-                    done.add(name)
+                with suppress(OSError):  # a busy server closes descriptors meanwhile
+                    name = os.readlink(descriptor)
+                    if name in listening[namespace] and name not in done:
+                        _save_syn(int(process.name), int(descriptor.name))
+                        done.add(name)
     return len(done)
 
 
