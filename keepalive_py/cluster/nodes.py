@@ -191,5 +191,14 @@ def disagreements(nodes: Mapping[str, Json]) -> dict[str, list[str]]:
         for name, node in sorted(group.items()):
             for server in node.get("down", ()):
                 seen_down.setdefault(server, []).append(name)
-        result.update((server, names) for server, names in seen_down.items() if len(names) < len(group))
+        for server, names in seen_down.items():
+            if any(_would_list(group[name], server) for name in group.keys() - names):
+                result[server] = names
     return dict(sorted(result.items()))
+
+
+def _would_list(node: Json, server: str) -> bool:
+    """Return whether the node would list this server as down. Its sorted list ends after MAX_DOWN names."""
+    listed = node.get("down", ())
+    is_complete = node.get("down_count", len(listed)) == len(listed)
+    return is_complete or not listed or server < listed[-1]

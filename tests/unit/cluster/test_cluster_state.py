@@ -126,3 +126,11 @@ async def test_an_invalid_value_has_no_effect(text: str) -> None:
 def test_an_outage_is_known_to_nodes_of_an_older_version(text: str, node: str | None) -> None:
     outage = MaintenanceLock("lvs9").read(Item(text, 1))
     assert (None if outage is None else outage.node) == node
+
+
+def test_a_server_beyond_a_shortened_list_is_no_disagreement():
+    nodes = {
+        "lvs1": {"down": ["a", "b"], "down_count": 3},
+        "lvs2": {"down": ["b", "c"], "down_count": 2},
+    }
+    assert disagreements(nodes) == {"a": ["lvs1"]}
