@@ -275,6 +275,9 @@ class Table(TeamTable):
     drift_counts: dict[str, int]
     foreign_policy: str
     foreign_services: list[str]
+    # The lists `differences` and `foreign_services` are shortened. These are their full lengths.
+    difference_count: int
+    foreign_service_count: int
 
 
 class ServiceCounts(TypedDict):

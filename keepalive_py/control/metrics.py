@@ -318,10 +318,10 @@ def table_metrics(out: Exposition, table: shapes.Table) -> None:
     out.add("ipvs_in_sync", table["in_sync"])
     out.add("ipvs_refused_steps", table["refused_steps"])
     out.add("ipvs_repairs_total", table["repaired"])
-    out.add("ipvs_drift", len(table["drift"]))
+    out.add("ipvs_drift", table["difference_count"])
     for reason, count in sorted(table["drift_counts"].items()):
         out.add("drift_total", count, labelled(reason=reason))
-    out.add("ipvs_foreign_services", len(table["foreign_services"]))
+    out.add("ipvs_foreign_services", table["foreign_service_count"])
 
 
 def probe_metrics(out: Exposition, probes: Json) -> None:

@@ -147,6 +147,8 @@ def table_status(writer: TableWriter) -> shapes.Table:
         "drift_counts": drift["counts"],
         "foreign_policy": writer.policy.foreign_services.value,
         "foreign_services": sorted(map(str, writer.foreign))[:MAX_SHOWN],
+        "difference_count": len(writer.drift.current),
+        "foreign_service_count": len(writer.foreign),
     }
 
 

@@ -174,3 +174,16 @@ async def test_late_checks_are_a_problem(start, monkeypatch):
     monkeypatch.setattr(rig.balancer.engine, "lag", lambda: 12.0)
 
     assert [each for each in await measured(rig) if ("kind", "checks_late") in each[1]]
+
+
+async def test_drift_and_foreign_services_are_counted_beyond_those_that_the_status_lists(start):
+    rig = await start("".join(virtual_server(A, address=f"10.0.0.{number}") for number in range(1, 121)))
+    await rig.dataplane.apply([DeleteService(each) for each in await rig.dataplane.read()])
+    for port in range(1, 151):
+        foreign = ServiceKey(Family.INET, Protocol.TCP, Endpoint(parse_address("10.9.9.9"), port))
+        await rig.dataplane.apply([AddService(Service(foreign))])
+    await rig.reads_again()
+
+    found = await measured(rig)
+    assert found[key("ipvs_foreign_services")] == 150
+    assert found[key("ipvs_drift")] == 120

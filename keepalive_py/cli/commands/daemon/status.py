@@ -141,7 +141,8 @@ def table_state(table: Row, paint: Colorizer) -> Iterator[str]:
         yield paint("red", f"{pluralize(table['refused_steps'], 'change')} refused by the kernel")
     if table["drift"]:
         repaired = ", repaired" if table["policy"] == "repair" and table["in_sync"] else ""
-        yield paint("yellow", f"{pluralize(len(table['drift']), 'change')} by other programs{repaired}")
+        count = table.get("difference_count", len(table["drift"]))  # earlier releases lack the field
+        yield paint("yellow", f"{pluralize(count, 'change')} by other programs{repaired}")
 
 
 def vrrp_state(counts: Row, paint: Colorizer) -> Iterator[str]:
