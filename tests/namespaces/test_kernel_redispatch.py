@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -113,6 +114,25 @@ def test_a_prompt_answer_ends_the_exemption_of_a_server(make_pool, method):
             pool.recover(host)
         assert {pool.ask(), pool.ask()} == {"rs1", "rs2"}
         assert "10.2.0.1" not in slow_set()
+
+
+@pytest.mark.parametrize("method", ["NAT", "FNAT"])
+def test_a_late_answer_just_after_a_repeated_syn_is_not_prompt(make_pool, method, monkeypatch):
+    """Both SYNs go to one server, which becomes known as slow between them."""
+    monkeypatch.setattr(slow_handshakes, "DELAY", 1.25)
+    slow_set = "inet keepalive_py_timeouts slow4"
+    pool = make_pool(method)
+    second = f"real_server 10.2.0.12 {PORT} {{"
+    text = pool.text("redispatch", NO_CHECKS).replace(second, f"{second}\nweight 0")
+    pool.run("global_defs {\nnftables_unowned\n}\n" + text)
+    with stopped(pool.daemon), slow_servers(pool), pool.client.call(socket.socket) as client:
+        client.setblocking(False)
+        client.connect_ex((VIP[4], PORT))
+        pool.node.output(["nft", f"add element {slow_set} {{ 10.2.0.11 . {PORT} timeout 10m }}"])
+        client.settimeout(20)
+        client.sendall(b"?")
+        assert client.recv(9) == b"rs1"
+        assert "10.2.0.11" in pool.node.output(["nft", f"list set {slow_set}"])
 
 
 def test_the_third_entry_of_a_client_has_the_usual_timeout(make_pool):

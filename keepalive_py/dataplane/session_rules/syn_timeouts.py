@@ -94,13 +94,16 @@ def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) 
     Each argument is the end of a rule, which gives the entry its timeouts. The third entry of a connection
     matches none of these rules, and gets the usual timeouts from the caller's rules.
     """
+    connection = rule.load(*CONNECTION)
+    # Only the first entry can show that a server is prompt. A later one may get the answer to an earlier SYN.
+    is_untried = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.is_not_in(TRIED_TWICE)
     exemptions = []
     for family in Family:
         server = rule.load(rule.DESTINATION[family], rule.DESTINATION_PORT)
         is_slow = rule.only(family, Protocol.TCP) + server + rule.is_in(_slow_servers(family))
-        exemptions.append(is_slow + _load_client(family) + rule.keep_in(_just_sent(family), PROMPT_TIME))
+        note = _load_client(family) + rule.keep_in(_just_sent(family), PROMPT_TIME)
+        exemptions.append(is_slow + is_untried + note)
         exemptions.append(is_slow + usual_timeouts)
-    connection = rule.load(*CONNECTION)
     may_expire = IS_CLIENTS_SYN + connection + rule.is_not_in(TRIED_TWICE)
     first = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY)
     second = connection + rule.is_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_TWICE, TWICE_MEMORY)
@@ -113,7 +116,7 @@ def _load_client(family: Family) -> bytes:
 
 
 def _just_sent(family: Family) -> str:
-    """Return the name of the set of the clients that were sent to a slow server within PROMPT_TIME."""
+    """Return the name of the set of the clients whose first SYN went to a slow server within PROMPT_TIME."""
     return f"just_sent{DIGIT[family]}"
 
 
