@@ -135,6 +135,19 @@ def test_a_late_answer_just_after_a_repeated_syn_is_not_prompt(make_pool, method
         assert "10.2.0.11" in pool.node.output(["nft", f"list set {slow_set}"])
 
 
+@pytest.mark.parametrize("method", ["NAT", "FNAT"])
+def test_a_server_that_stays_slow_stays_exempt(make_pool, method):
+    slow_set = "inet keepalive_py_timeouts slow4"
+    pool = make_pool(method)
+    second = f"real_server 10.2.0.12 {PORT} {{"
+    text = pool.text("redispatch", NO_CHECKS).replace(second, f"{second}\nweight 0")
+    pool.run("global_defs {\nnftables_unowned\n}\n" + text)
+    with stopped(pool.daemon), slow_servers(pool):
+        pool.node.output(["nft", f"add element {slow_set} {{ 10.2.0.11 . {PORT} timeout 10m expires 1m }}"])
+        assert pool.ask(timeout=20) == "rs1"
+        assert "expires 9m" in pool.node.output(["nft", f"list set {slow_set}"])
+
+
 def test_the_third_entry_of_a_client_has_the_usual_timeout(make_pool):
     pool = make_pool()
     pool.run(pool.text("redispatch", NO_CHECKS))

@@ -8,9 +8,9 @@ An answer that comes after its entry has expired is lost. Two rules keep that fr
 
 - Only the first two entries of a connection expire early, when TCP repeats a SYN: after one second, and after
   two more. The third entry has the usual timeout, so every client is served in the end.
-- A late answer shows that its server is slow and not silent. For some minutes, the entries for that server
-  then have the usual timeout, so its further clients are not delayed. A fast server also answers late when
-  it repeats a SYN-ACK that was lost. So its next prompt answer ends the exemption.
+- A late answer shows that its server is slow and not silent. The entries for that server then have the usual
+  timeout, so its further clients are not delayed. A fast server also answers late when it repeats a SYN-ACK
+  that was lost. So its next prompt answer ends the exemption, and so does SLOW_MEMORY without a client.
 
 The sets TRIED_ONCE and TRIED_TWICE count the entries that a connection has had. They identify a connection by
 the client's port and the sequence number, which all its SYNs have in common. If two connections have the same
@@ -39,7 +39,7 @@ TRIED_TWICE: Final = "tried_twice"
 ONCE_MEMORY: Final = 5
 TWICE_MEMORY: Final = 130  # Linux repeats a SYN for 127 s
 
-SLOW_MEMORY: Final = 600  # s for which a server counts as slow after a late answer
+SLOW_MEMORY: Final = 600  # s for which a server still counts as slow after its last client
 MAX_SLOW_SERVERS: Final = 1 << 16
 PROMPT_TIME: Final = 0.5  # s within which an answer shows that its server is not slow
 
@@ -103,6 +103,8 @@ def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) 
         is_slow = rule.only(family, Protocol.TCP) + server + rule.is_in(_slow_servers(family))
         note = _load_client(family) + rule.keep_in(_just_sent(family), PROMPT_TIME)
         exemptions.append(is_slow + is_untried + note)
+        # An exempt server's answers are never late, so they cannot renew its exemption. Its clients do that.
+        exemptions.append(is_slow + server + rule.keep_in(_slow_servers(family), SLOW_MEMORY))
         exemptions.append(is_slow + usual_timeouts)
     may_expire = IS_CLIENTS_SYN + connection + rule.is_not_in(TRIED_TWICE)
     first = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY)
