@@ -6,7 +6,7 @@ dns/ -> answers -> listing: allowed networks, limits -> members --+
 cluster/registrations -> files of the pools -> configuration -----+
 ```
 
-A *membership* is the membership of one pool over time: which servers are in it, and which are being drained.
+A *membership* tracks one pool over time: which servers are in it, and which are being drained.
 `daemon/live_pools.py` carries out what the memberships decide, and `saved` keeps them for the next start.
 
 The daemon has two forms of its configuration. `RunningConfig.written` is that of the files, and reloads are

@@ -88,7 +88,7 @@ class Traffic:
 
     async def recall(self, services: ConfiguredServices, recent_handshakes: Handshakes) -> None:
         """Collect the evidence from before the change: the connections in the kernel's table, and the recent
-        handshakes that the diagnosis has `recent_handshakes`.
+        handshakes that the diagnosis remembers.
         """
         clients: dict[Member, list[bytes]] = {}
         udp_flows = {ANSWERED: Counter[ServiceKey](), UNANSWERED: Counter[ServiceKey]()}

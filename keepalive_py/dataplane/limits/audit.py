@@ -1,7 +1,7 @@
 """Corrects the sets that count connections for `max_connections`, by the kernel's table of connections.
 
-Each connection has a slot in the set of its service. The slot is *stale* if the kernel no longer has that
-connection. An *unplaced* client was admitted without a slot; `rules` says when.
+A connection normally has a slot in the set of its service. The slot is *stale* if the kernel no longer has
+that connection. An *unplaced* client was admitted without a slot; `rules` says when.
 """
 
 from __future__ import annotations

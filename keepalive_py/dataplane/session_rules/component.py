@@ -36,7 +36,7 @@ def needs_rules(config: Config, *, in_ipvs: bool) -> bool:
 class SessionRules(Component):
     """The daemon's component that passes each configuration to a `RuleWriter`, and reports its problems.
 
-    `marks` returns the firewall marks of groups. `reconciler` is the loop that repairs our nf_tables tables."""
+    `marks` returns the firewall marks of groups. `reconciler` repairs our nf_tables tables."""
 
     name = "session rules"
 

@@ -1,6 +1,6 @@
 """Writes the tables that `wanted` builds into the kernel, and reports what keeps them from working.
 
-`component.SessionRules` calls it. Between the calls, the `TableReconciler` repairs what other programs change.
+`component.SessionRules` calls it. Between calls, the `TableReconciler` repairs what other programs change.
 """
 
 from __future__ import annotations

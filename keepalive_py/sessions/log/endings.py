@@ -142,8 +142,8 @@ class Endings:
         for packet in packets:
             entry = self._take_entry(packet, by_tuple.get(packet.five_tuple))
             if entry is not None and _is_translated(entry.record):
-                ended.append(_make_record(entry, _ending_by_packet(packet, entry), packet.time or now))
-        ended += [_make_record(usage, _ending_by_removal(usage), usage.stop or now) for usage in expired]
+                ended.append(_make_ended(entry, _ending_by_packet(packet, entry), packet.time or now))
+        ended += [_make_ended(usage, _ending_by_removal(usage), usage.stop or now) for usage in expired]
         return sorted(ended, key=lambda connection: connection.end)
 
     def _count_gaps(self, packets: Sequence[Segment]) -> None:
@@ -250,7 +250,7 @@ def _ending_by_removal(usage: Usage) -> Ending:
     return Ending.DELETED if usage.sender else Ending.TIMEOUT
 
 
-def _make_record(usage: Usage, ending: Ending, end: int) -> Ended:
+def _make_ended(usage: Usage, ending: Ending, end: int) -> Ended:
     layout = RECORDS[SIZES[len(usage.record)]]
     flow = layout.unpack(usage.record)[:STATE_BYTE]
     session = Session(*flow, ending, 0)  # type: ignore[call-arg]

@@ -121,7 +121,7 @@ class Timeouts:
     def idle_time(self, record: Record, seconds_left: int) -> float:
         """Return the seconds since a TCP connection's last packet, rounded up, or infinity if unknown.
 
-        Each packet restarts the entry's timeout, so this is the full timeout less the seconds `seconds_left`.
+        Each packet restarts the entry's timeout, so this is the full timeout less `seconds_left`.
         """
         state = record[STATE_BYTE]
         full_timeout = self.tcp.get(state, 0)

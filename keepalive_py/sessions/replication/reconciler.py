@@ -290,7 +290,7 @@ class Reconciler:
         self._delete_if_ended(to_check, end)
 
     def _delete_if_ended(self, to_check: Collection[FiveTuple], end: EndTime) -> None:
-        """Read these entries, and delete those that neither began nor had a packet after `end`."""
+        """Read these entries, and delete the open ones that neither began nor had a packet after `end`."""
         entries = self._look_up(to_check)
         foreign = self._select_foreign(to_check)
         obsolete = []

@@ -124,7 +124,10 @@ async def _supervise(
     latest: Callable[[], Settings],
     changed: asyncio.Event,
 ) -> None:
-    """Every STATUS_INTERVAL: apply new settings, send the heartbeat and the status, and repair the rules."""
+    """Apply new settings, send the heartbeat and the status, and repair the rules.
+
+    That happens every STATUS_INTERVAL, and after each change.
+    """
     could_ask = False
     while True:
         changed.clear()
