@@ -21,6 +21,7 @@ from keepalive_py.config.schema.declarations import (
     MissingValue,
     extra_keyword,
     keyword,
+    used_as,
 )
 from keepalive_py.config.schema.value_types import (
     Choice,
@@ -40,6 +41,10 @@ MAX_INTERVAL: Final = 4294967  # milliseconds
 MAX_KEY_ID: Final = 255  # one byte in the packet
 
 
+def _to_seconds(milliseconds: float) -> float:
+    return round(milliseconds / 1000, 6)
+
+
 @dataclass(frozen=True, slots=True)
 class Milliseconds(Kind):
     """A time in milliseconds. The value is in seconds."""
@@ -53,8 +58,8 @@ class Milliseconds(Kind):
         return f"{self.low}..{MAX_INTERVAL}"
 
     def parse(self, line: LogicalLine) -> float:
-        number: float = Seconds(self.low, MAX_INTERVAL).parse(line)
-        return round(number / 1000, 6)
+        with used_as(_to_seconds):
+            return _to_seconds(Seconds(self.low, MAX_INTERVAL, name=self.name).parse(line))
 
     def write(self, value: float) -> str:
         return decimal(value * 1000)

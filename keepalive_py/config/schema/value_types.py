@@ -183,7 +183,7 @@ class Seconds(Kind):
         return f"from {decimal(self.low)}"
 
     def parse(self, line: LogicalLine) -> float:
-        text = first_argument(line, "a time in seconds")
+        text = first_argument(line, f"a time in {self.name}")
         match = _DECIMAL.match(text)
         sign, whole, decimals = match.groups() if match else ("", "", "")
         value = round(float(f"{sign}{whole[:MAX_DIGITS] or 0}.{decimals or 0}"), 6)
@@ -192,7 +192,9 @@ class Seconds(Kind):
         if tail:
             intended = value if whole and HARMLESS_TAIL.fullmatch(tail) else UNSET
             is_used = intended is not UNSET and self.lenient and in_range
-            raise self._error(f"`{text}` is not a number of seconds", value if is_used else None, intended)
+            raise self._error(
+                f"`{text}` is not a number of {self.name}", value if is_used else None, intended
+            )
         if not in_range:
             raise self._error(f"`{text}` is out of range", intended=value)
         if decimals and len(decimals) > 6:
@@ -202,11 +204,11 @@ class Seconds(Kind):
     def _error(self, summary: str, substitute: float | None = None, intended: float = UNSET) -> BadValue:
         return BadValue(
             summary,
-            expected=f"seconds {self.range}",
+            expected=f"{self.name} {self.range}",
             code="bad-number",
             exit_class=ExitClass.NUMBER,
             used=UNSET if substitute is None else substitute,
-            notes=() if substitute is None else (f"{decimal(substitute)} seconds are used",),
+            notes=() if substitute is None else (f"{decimal(substitute)} {self.name} are used",),
             intended=intended,
             loses=None if substitute is None else False,
         )
