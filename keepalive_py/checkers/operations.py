@@ -124,7 +124,7 @@ class StartTls:
 class Send:
     """Send all of `data` (a datagram on a UDP socket). Result: None.
 
-    With `awaits_turn`, if the target host has recently caused a `InconclusiveTimeout`, the datagram is
+    With `awaits_turn`, if the target host has recently caused an `InconclusiveTimeout`, the datagram is
     delayed until that host can send an ICMP error again.
     """
 

@@ -36,7 +36,7 @@ def export_port(port: Port, now: float) -> Saved:
         "reason": port.reason,
         "sent_sequence": port.sequence,
         "received_sequence": port.reader.sequence,
-        "sequences": {str(source): key for source, key in port.reader.sequences.items()},
+        "sequences": {str(source): sequence for source, sequence in port.reader.sequences.items()},
         "old_checksum": port.reader.uses_old_checksum,
     }
 
@@ -57,7 +57,7 @@ def resume_port(port: Port, saved: Saved, now: float) -> None:
     port.changed_monotonic = saved.get("changed_monotonic", time.monotonic() - age)
     reader.sequence = saved["received_sequence"]
     reader.uses_old_checksum = saved["old_checksum"]
-    reader.sequences = {parse_address(source): key for source, key in saved["sequences"].items()}
+    reader.sequences = {parse_address(source): sequence for source, sequence in saved["sequences"].items()}
     if router.state is RouterState.MASTER:
         router.continue_as_master(now)
     elif router.state is RouterState.BACKUP:
