@@ -182,7 +182,12 @@ def send_command(command: str, output: TextIO = sys.stdout) -> int:
                 if last_line is not None:
                     print(last_line, end="", file=output, flush=True)
                 last_line = line
-    return int(last_line) if last_line is not None and last_line.strip().isdigit() else 0
+    if last_line is not None and last_line.strip().isdigit():
+        return int(last_line)
+    if command == "down":  # it has no reply
+        return 0
+    print(f"{last_line or ''}the lab has ended before its scenarios", file=output, flush=True)
+    return 1
 
 
 def end() -> None:

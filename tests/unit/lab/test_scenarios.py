@@ -50,7 +50,14 @@ def test_without_root_nothing_else_is_tried(monkeypatch: pytest.MonkeyPatch) -> 
     assert requirements.lacking("bird") == ["root"]
 
 
-@pytest.mark.parametrize(("reply", "status", "output"), [("one\ntwo\n1\n", 1, "one\ntwo\n"), ("0\n", 0, "")])
+@pytest.mark.parametrize(
+    ("reply", "status", "output"),
+    [
+        ("one\ntwo\n1\n", 1, "one\ntwo\n"),
+        ("0\n", 0, ""),
+        ("one\n", 1, "one\nthe lab has ended before its scenarios\n"),
+    ],
+)
 def test_the_output_of_the_server_is_copied_and_its_last_line_is_the_status(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, reply: str, status: int, output: str
 ) -> None:
