@@ -194,8 +194,8 @@ def attach_all(loaded: LoadedPrograms, cgroup: str) -> None:
                 syscall.attach(group, descriptor, KINDS[name].attach)
                 attached.append(name)
         except OSError as error:
-            for name in attached:
-                syscall.detach(group, loaded.programs[name], KINDS[name].attach)
+            for earlier in attached:
+                syscall.detach(group, loaded.programs[earlier], KINDS[earlier].attach)
             hint = "another program is attached exclusively" if error.errno == errno.EPERM else ""
             raise KernelError(f"attach {name} to {cgroup}", error.errno or errno.EIO, hint) from error
 
