@@ -167,6 +167,7 @@ class VipPolicy:
         if self._last_withdrawal is not None and self._last_withdrawal.at >= since:
             self._hold_until = -math.inf
             self._penalty = self._last_withdrawal.penalty_before
+            self._penalty_at = self._last_withdrawal.at
             self._damped = self._last_withdrawal.was_damped
             self._last_withdrawal = None
 

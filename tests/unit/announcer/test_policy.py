@@ -168,3 +168,15 @@ def test_withdrawals_by_a_configuration_that_is_undone_cost_no_delay():
     policy.forget_withdrawal(since=10.1)  # it had another cause
     policy.evaluate(VipObservation(Tristate.YES), 11)
     assert policy.state is VipState.NOT_ANNOUNCED
+
+
+@pytest.mark.parametrize("lacks_servers", [False, True])
+def test_a_forgotten_withdrawal_leaves_the_earlier_penalty(lacks_servers):
+    policy = new(NOT_ANNOUNCED, Timing(announce_after=0, hold_down=0, half_life=60))
+    flap(policy, 0.0)
+    failing = VipObservation(NO, lacks_servers=lacks_servers)
+    assert played(policy, (1, FIT), (60, failing)) == [ANNOUNCED, NOT_ANNOUNCED]
+
+    policy.forget_withdrawal(since=60)
+
+    assert policy._current_penalty(60) == pytest.approx(0.5)
