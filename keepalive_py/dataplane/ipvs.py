@@ -52,8 +52,8 @@ class IpvsDataplane:
     """The `Dataplane` of IPVS.
 
     Kernels differ in the messages that they take; a `Flavour` describes one variant, and `open` detects it.
-    `mainline` is the flavour to use for a kernel without the FULLNAT patches. `namespace` and `buffer` are
-    passed to `IpvsSocket`.
+    `mainline` is the flavour to use for a kernel without the FULLNAT patches. `namespace` is the network
+    namespace (None: that of this process), and `buffer` the size of the socket's receive queue in bytes.
     """
 
     name = IPVS
@@ -217,6 +217,7 @@ class IpvsDataplane:
             raise KernelError(f"stop the {_role(master)} sync daemon", error_number, text)
 
     async def _running_daemons(self) -> list[tuple[LvsSyncDaemon, bool]]:
+        """Return each sync daemon of the kernel, with True for a master and False for a backup."""
         return await self._socket.dump(Command.GET_DAEMON, b"", wire.decode_daemon, self._time_slice)
 
 

@@ -55,6 +55,7 @@ class TableReconciler:
         self.on_foreign_change: list[Callable[[], None]] = []
         self._repairs: dict[str, _PeriodicRepair] = {}
         self._due: dict[str, float] = {}
+        # The task that repeats `_repair`, and reports FAILURE if that raises. None without any table.
         self._loop: Condition | None = None
         self._layer = snat_layer(dataplane)
         # This registers the reconciler with the dataplane, which calls it when another program has changed
@@ -108,6 +109,7 @@ class TableReconciler:
             self._loop.wake()
 
     async def _repair(self) -> None:
+        # TABLES gives the order of the repairs.
         for name in TABLES:
             if self.is_restoring_services and name in AFTER_SERVICES:
                 continue
@@ -155,6 +157,7 @@ class ManagedTable:
 
     async def write(self, wanted: Objects, namespace: str | None = None) -> None:
         """Make the table have just these objects; without chains, remove it."""
+        # Objects are compared by identity, so a caller passes the same one to avoid a write.
         if wanted is self._written:
             return
         if self.kernel is None:

@@ -64,6 +64,7 @@ class Policies:
         return Policy(names[ALLOW], names[DENY])
 
     def _lists(self, vs: VirtualServer) -> Iterator[tuple[str, str, AccessList | None]]:
+        """Yield the keyword, name and content of each list. Deny lists come first, which `barring` needs."""
         yield from ((DENY, name, self.config.deny_lists.get(name)) for name in vs.deny_list or ())
         yield from ((ALLOW, name, self.config.allow_lists.get(name)) for name in vs.allow_list or ())
 
@@ -73,6 +74,7 @@ class Policies:
         A service that several virtual servers share has the lists of all of them.
         """
         policies: dict[ServiceKey, Policy] = {}
+        # Joining OPEN changes no policy, so this only adds the services without lists.
         all_as_open = ((vs, OPEN) for vs in self.config.virtual_servers)
         for vs, policy in (*self.guarded, *all_as_open):
             for slot in slots(vs, self.config):

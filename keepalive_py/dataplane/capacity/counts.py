@@ -1,7 +1,8 @@
 """How much of the conntrack table, and of each range of ports, each service holds. Pure.
 
 A `Scan` is the result of one scan of conntrack. It has `Counts` for the table and for each range of ports,
-and these have a `ServiceUsage` for each service.
+and these have a `ServiceUsage` for each service. A range is the ports that one local address of FULLNAT has
+for one real server.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ class ServiceUsage:
     """The entries of one service.
 
     `transient` and `established` map an idle time in seconds to the number of entries of that `Kind`.
+    Transient entries are UDP flows, and TCP connections that are closed or half open.
     """
 
     entries: int = 0
@@ -129,4 +131,5 @@ def describe_server(ports: PortRange) -> str:
 
 
 def describe_service(service: Service) -> str:
+    """Name a service. It has several keys if services by firewall mark share a real server."""
     return " or ".join(str(key) for key in service)

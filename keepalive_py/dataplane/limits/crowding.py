@@ -71,7 +71,10 @@ class CrowdCounter:
         self._pace = Pace(FOLLOW_UP, share=0.1, interval=0)
 
     async def count_if_due(self, connections: OpenConnections, lately_full: Iterable[int]) -> None:
-        """Raises KeepaliveError, OSError."""
+        """Count the clients, and update the set of crowded services. Raises KeepaliveError, OSError.
+
+        `lately_full` has the numbers of the services in which a client has just found no slot.
+        """
         numbers = self._crowded.union(lately_full)
         if not numbers or not self._pace.is_due:
             return
@@ -96,7 +99,7 @@ def _read_shares(
     table: NamedTable, connections: OpenConnections, numbers: Collection[int]
 ) -> dict[int, float]:
     """Return how much of its limit each service uses."""
-    unplaced = Unplaced(table)
+    unplaced = Unplaced(table)  # the clients that were admitted without a slot
 
     def count_clients(set_name: str) -> int:
         slots = table.keys(set_name)

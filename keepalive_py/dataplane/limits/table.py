@@ -90,6 +90,7 @@ class LimitTable(TimeoutTable):
     def _fill_new_sets(
         self, wanted: Objects, connections: OpenConnections, connection_sets: set[str]
     ) -> _NewSets:
+        """Create the missing sets, and put the kernel's open connections into those not yet filled."""
         listing = self.listing()
         inheriting = (
             inheritance.with_noted_flows(self, listing, wanted, connections) if self._is_start else []
@@ -189,7 +190,10 @@ class LimitTable(TimeoutTable):
             self.transact([self.codec.flush(name), *additions])
 
     def give_slots(self, name: str, source: str, keys: Collection[bytes], *, size: int, idle: int) -> None:
-        """Move as many of these clients from the set `source` as the set `name` has free slots."""
+        """Move as many of these clients from the set `source` as the set `name` has free slots.
+
+        `size` is the number of all its slots, and `idle` their timeout in seconds.
+        """
         free_slots = max(0, size - len(self.keys(name)))
         waiting = [(key, b"", ms_left) for key, ms_left in self.expirations(source) if key in keys]
 
@@ -221,6 +225,7 @@ class LimitTable(TimeoutTable):
         """Delete these elements of a set, and return how many of them it still had."""
         if not keys:
             return 0
+        # Skip the elements that are about to expire: deleting one that has gone fails the transaction.
         taken = [key for key, ms_left in self.expirations(name) if key in keys and ms_left > EXPIRES_SOON]
         self._change_present(taken, lambda batch: list(self.codec.delete_elements(name, batch)))
         return len(taken)
@@ -240,6 +245,7 @@ class LimitTable(TimeoutTable):
                     raise
 
     def _add(self, name: str, members: TimedElements) -> None:
+        """Add elements, each given with its timeout and its remaining time in seconds."""
         for idle in {seconds for seconds, _ in members.values()}:
             elements = [
                 (key, b"", seconds_left * 1000)

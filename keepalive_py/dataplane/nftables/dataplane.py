@@ -79,7 +79,11 @@ class NftablesDataplane(SnatDataplane):
         return len(steps) + HASHING_STEPS * sum(service.scheduler in support.HASHING for service in added)
 
     def before_each_change(self, prepare: Callable[[], bool]) -> None:
-        """Set the function that is called, in a thread, before each change. See `NfTables.prepare`."""
+        """Set the function that is called, in a thread, before each transaction.
+
+        If it returns True, the transaction applies only if no other has been committed since just before the
+        call. If one has, the call and the transaction are repeated.
+        """
         self._nat.table.prepare = prepare
 
     def watch(self, changed: Callable[[], None]) -> None:
@@ -226,6 +230,7 @@ class DestinationNat:
         return bool(self._removed_servers or self._new_udp_services) or self._is_prune_due()
 
     def _is_prune_due(self) -> bool:
+        # Pruning is routine work, so it waits during a busy period, as when many servers fail at once.
         return (
             self._has_stale_counters and self._prune_pace.is_due and not registry.current().busy_period.is_on
         )
