@@ -53,7 +53,11 @@ def owner_of(directory: StateDirectory) -> Owner | None:
 
 
 class StoredData(Component):
-    """The component for these three tasks. `control` is the path of the daemon's control socket, or None."""
+    """The component that retries writes, reports bad files, and records the `Owner`.
+
+    `control` is the path of the daemon's control socket, or None. `state` is false if the daemon has no state
+    directory.
+    """
 
     name: ClassVar[str] = "stored data"
 

@@ -46,6 +46,7 @@ def recall_from(table: Table, config: Config, marks: FwmarkAllocation) -> Recall
     """
 
     def recall(service: ServiceState, now: float) -> None:
+        # A virtual server with a group has several services (slots). The first that is in the table decides.
         own_slots = slots(service.vs, config, marks)
         slot = next((candidate for candidate in own_slots if candidate.service.key in table), None)
         if slot is None:
@@ -53,6 +54,7 @@ def recall_from(table: Table, config: Config, marks: FwmarkAllocation) -> Recall
         destinations = table[slot.service.key].destinations
 
         def weight_of(rs: RealServer) -> int | None:
+            # With DR and TUN, the table can have the server under the port of the service.
             endpoint = place_in(slot, rs.endpoint, rs.forwarding) or rs.endpoint
             return destinations[endpoint].weight if endpoint in destinations else None
 

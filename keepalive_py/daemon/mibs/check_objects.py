@@ -1,7 +1,8 @@
 """The tables of virtual servers, their groups and real servers in keepalived's MIB.
 
-The keys of SERVICES, SERVERS and the other tables are the numbers of the columns in KEEPALIVED-MIB; `common`
-explains the form. `check_columns` binds the tables to the present state.
+The keys of SERVICES, SERVERS and the other tables are the numbers of the columns in KEEPALIVED-MIB. Each
+value is the column's type, and a function that reads it from a row or returns None to leave the object out.
+`check_columns` binds the tables to the present state.
 """
 
 from __future__ import annotations
@@ -73,6 +74,7 @@ class Service:
 
     @cached_property
     def slots(self) -> tuple[Slot, ...]:
+        """The services that the virtual server has in the table. With a group it can have several."""
         return slots_of(self.vs, self.context)
 
     @cached_property
@@ -86,8 +88,7 @@ class Service:
     def default(self, name: str, otherwise: float = 0, scale: int = 1) -> int:
         """Return a default that the virtual server gives its checks and servers, times `scale`.
 
-        Rounding first keeps a float error from lowering the result by
-        one.
+        Rounding first keeps a float error from lowering the result by one.
         """
         return int(round(dict(self.vs.defaults).get(name, otherwise) * scale, 3))
 
@@ -221,7 +222,7 @@ SERVICES: Final[Columns[Service]] = {
     25: (STRING, lambda row: _command(row.vs.quorum_down)),
     26: (GAUGE, lambda row: row.vs.hysteresis),
     27: _counter(GAUGE, "connections", mask=UINT32),
-    **_counter_columns(28, 38),
+    **_counter_columns(first_column=28, first_64_bit_column=38),
     37: (INTEGER, lambda row: row.has_flag("ONE_PACKET")),
     51: (GAUGE, lambda row: (row.vs.persistence_netmask or 128) if row.vs.family is Family.INET6 else None),
     52: (INTEGER, lambda _: truth(False)),  # `hashed` has no effect
@@ -260,7 +261,7 @@ SERVERS: Final[Columns[Server]] = {
     15: _counter(GAUGE, "active_connections"),
     16: _counter(GAUGE, "inactive_connections"),
     17: _counter(GAUGE, "persistent_connections"),
-    **_counter_columns(18, 27),
+    **_counter_columns(first_column=18, first_64_bit_column=27),
     40: (INTEGER, lambda row: METHODS[row.config.forwarding.name]),
     41: (STRING, _from_server_state(lambda state: state.rs.virtualhost)),
     42: (INTEGER, _from_server_state(lambda state: truth(state.rs.alpha))),

@@ -20,6 +20,7 @@ T = TypeVar("T")
 def require_includes(loaded: Loaded, checkout: CheckoutFiles) -> Loaded:
     """Add a note that names the checkout, and make each missing include an error that leaves no
     configuration."""
+    # The paths and patterns of all files that the configuration depends on, redirected into the checkout.
     watched = tuple(map(checkout.pattern, loaded.watched))
     meaning = f"{checkout.directory} stands for {CONFIG_DIRECTORY}"
     remedy = f"{meaning}: add the files there, or read this host's with --installed-includes"

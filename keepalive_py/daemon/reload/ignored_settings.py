@@ -63,10 +63,11 @@ class IgnoredSettings(Component):
 
     def _unsupported_keywords(self, config: Config) -> Iterator[Problem]:
         """Yield a problem for the first use of each keyword that the dataplane does not implement."""
+        # `field` is the attribute of a virtual server, and `support` a phrase about where the keyword works.
         for field, (name, support) in LIMITED_KEYWORDS.items():
             if field in self._options:
                 continue
-            vs = next((user for user in config.virtual_servers if getattr(user, field)), None)
+            vs = next((vs for vs in config.virtual_servers if getattr(vs, field)), None)
             if vs is not None:
                 what = f"`{name}` is not implemented by this dataplane"
                 yield Problem(
@@ -96,7 +97,8 @@ def _empty_blocks(config: Config) -> Iterator[Problem]:
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
     """Tell whether a part of the file does not run as it is written, and no other problem says so.
 
-    Other problems cover the codes in LEFT_OUT and KINDS, and the settings that `repaired_settings` finds.
+    Other problems cover the codes in KINDS, those in LEFT_OUT (such as a missing key), and the mistakes that
+    change where packets go (`repaired_settings`).
     """
     code = diagnostic.code
     if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):

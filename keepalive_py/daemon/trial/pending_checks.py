@@ -60,4 +60,6 @@ class PendingChecks:
         if last_run.passed is None:
             # The check cannot run on this node, so waiting is useless. The status reports that.
             return False
+        # `has_run` stays false until the check has decided on up or down. A check that is up despite failures
+        # still has retries left.
         return not checker.has_run or (checker.up and checker.failures > 0)

@@ -1,8 +1,9 @@
 """A trial's rules for a whole service: its quorum, its limits and its access lists. Pure.
 
 A trial is a reload that is watched, and rolled back if a rule yields a `critical` finding. `old` and `new`
-are a service before and after the reload; `views` explains their fields. A retained server still gets clients
-although DNS or etcd no longer lists it.
+are a service before and after the reload, and `before` and `after` the whole node. A service `is_checked`
+once its new health checks have a verdict. A retained server still gets clients although DNS or etcd no longer
+lists it.
 """
 
 from __future__ import annotations
@@ -168,6 +169,7 @@ def _has_served(key: ServiceKey, service: ServiceView) -> bool:
 
 
 def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> Problem:
+    """Report that no client was seen to be served. `blind_spot` is why handshakes are unknown, or ""."""
     if service.counts.admitted:
         return unverified("new clients arrive, but none was seen to get an answer", key, blind_spot)
     if key.protocol is Protocol.UDP and service.counts.packets_in:

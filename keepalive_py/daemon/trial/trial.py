@@ -81,7 +81,10 @@ class TrialParts:
 
 
 class NodeTrial:
-    """Implements `control.reloads.ChangeTrial`. `daemon.trial.evaluation` has the rules."""
+    """The trial of one change. It collects the evidence, and `daemon.trial.evaluation` has the rules.
+
+    It implements `control.reloads.ChangeTrial`.
+    """
 
     def __init__(self, parts: TrialParts) -> None:
         self._parts = parts
@@ -167,6 +170,10 @@ class NodeTrial:
         return [(key, endpoint) for key, endpoint in affected if endpoint in old.servers.get(key, ())]
 
     async def watch(self, seconds: float, accepted: Collection[Effect] = ()) -> TrialResult:
+        """Return at the first failure, or when clients have been no worse off for `seconds`.
+
+        `accepted` has the kind and the location of each failure that the operator has allowed.
+        """
         loop = asyncio.get_running_loop()
         began = loop.time()
         traffic = Traffic(self._balancer.writer.dataplane.name, self._old_traffic.answering)
