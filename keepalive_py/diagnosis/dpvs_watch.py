@@ -58,7 +58,8 @@ class DpvsWatch:
         if is_dead:
             self.outage = DEAD
             return [_outage_problem(DEAD, "its agent cannot reach it", "start DPVS")]
-        if await self._process.confirm():
+        is_new_process = await self._process.confirm()
+        if is_new_process:
             self.outage = EMPTY
         if self.outage or self._was_agent_silent:
             await self._restore_table()
@@ -82,13 +83,14 @@ class DpvsWatch:
 
     async def _restore_table(self) -> None:
         """Write what DPVS lacks. It gets its addresses and routes before the first service."""
-        sent = self._writer.mirror.sent
+        steps_before = self._writer.mirror.sent
         self._writer.force_repair()
         await self._writer.wait_synced()
         if self._writer.error:
             return
         # A restart is certain if the process was replaced, or if the table needed changes after an outage.
-        has_restarted = self.outage == EMPTY or (self.outage and self._writer.mirror.sent != sent)
+        has_restarted = self.outage == EMPTY or (self.outage and self._writer.mirror.sent != steps_before)
+        # Without `address` lines in dpvs { }, the daemon cannot restore the addresses of the devices.
         if has_restarted and not self._dataplane.agent.addresses:
             self._network_warning.report(UNKNOWN_NETWORK, lasts=WARNING_TIME)
         self.outage = ""

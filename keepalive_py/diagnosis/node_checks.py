@@ -314,6 +314,7 @@ class NodeChecks:
         )
         # Without tracking conntrack does not see the request, and a TCP answer belongs to no connection.
         untracked_state = INVALID if request.protocol is Protocol.TCP else None
+        # A state of None is unknown. If that of the request is unknown, so is that of the answer.
         answer = Packet(
             family=request.family, protocol=request.protocol, tcp_flags=SYN_ACK, source=endpoint.address,
             source_port=endpoint.port, incoming=link,
@@ -337,7 +338,10 @@ def _is_forwarding_off_only_on(family: Family, link: str) -> bool:
 def dropped_from_outside(
     ruleset: KernelRuleset, host: Host, hook: Hook, packet: Packet, before: int = 1 << 31
 ) -> Drop | None:
-    """Return what drops a packet, on whichever interface it arrives."""
+    """Return what drops a packet, on whichever interface it arrives; None if it may pass on any.
+
+    Only the chains with a priority below `before` are examined.
+    """
     drop = None
     for link in host.links.values():
         if link.is_up and not link.is_loopback:

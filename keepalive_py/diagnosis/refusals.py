@@ -113,6 +113,8 @@ class Refusals:
         """Yield the servers whose nftables counter has grown, but that have no new sampled connection."""
         before = self._connection_counts
         self._connection_counts = {}
+        # The servers with a new connection in the sample, open or closed. Each item is the virtual address
+        # and port, and then those of the server.
         present = tracker.progressing | tracker.reset
         # Encoded as in the keys of the counters: with a padded port, and without one.
         sampled_servers = {server + port.to_bytes(2) + bytes(2) for _, _, server, port in present}
@@ -150,6 +152,7 @@ def _ipvs_suspects(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
 
 
 def _gets_clients(table: Table, member: Member) -> bool:
+    """Return whether the table has the server with a port, a weight, and NAT or FULLNAT (OWN_PORT)."""
     key, server = member
     destination = table[key].destinations.get(server) if key in table and server.port else None
     return destination is not None and destination.weight > 0 and destination.forwarding in OWN_PORT

@@ -53,12 +53,11 @@ class TraceResult(NamedTuple):
     is_cause_known: bool = False  # `failure` has the cause, and not only the packet's last position
     has_handshake: bool = False  # the handshake is complete, so the client's address is not forged
     may_be_forged: bool = False  # a SYN with a false source would fail in the same way
-    # These five are copied from `watch.Connection`, which explains them.
-    is_waiting: bool = False
-    has_answer: bool = False
-    is_one_way: bool = False
-    began_too_late: bool = False
-    was_redispatched: bool = False
+    is_waiting: bool = False  # the client has connected, but was not seen to get what it has asked for
+    has_answer: bool = False  # the client has got data
+    is_one_way: bool = False  # the client has delivered data that needs no answer
+    began_too_late: bool = False  # the watch ended before an answer was due
+    was_redispatched: bool = False  # the client's next SYN went to another server
 
     @property
     def kind(self) -> str:
@@ -202,7 +201,7 @@ class TraceChecks:
         request = self._request
         lost = connection.dropped()
         if not (connection.is_overdue or connection.is_complete):
-            return None
+            return None  # an answer is not due yet, or packets were missed
         if lost is not None and _is_dropped_by_operator(lost):
             return self._explain_drop(lost)
         if lost is not None and lost.events[-1].table == LIMITS_TABLE:
