@@ -107,15 +107,17 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         config = fill_pools_from_table(config, have, marks)
         services, _events = start(config, time.monotonic())
         for service in services:
+            # Where weight 0 would lock clients out, such a server is left out of the table.
             service.removes_idle = removes_idle_servers(service.vs, dataplane.name)
         want = desired(
             config,
             map(decide, services),
-            holds=dataplane.service_options,
+            holds=dataplane.service_options,  # the optional settings that the dataplane supports
             marks=marks,
             dataplane=dataplane.name,
         )
         unmet = await dataplane.unmet_requirements(want)
+        # Even if the dataplane accepts the table, the host may lack a feature that a service needs.
         unmet = unmet or await Capabilities(forwarder_of(dataplane)).find_harms(config)
         # With no service `owned`, `diff` deletes none.
         return diff(want, have, owned=frozenset()), unmet + nat_requirements(config, dataplane.name)

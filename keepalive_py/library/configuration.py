@@ -1,8 +1,8 @@
 """`load`, `diff` and `lint` of the library.
 
 With `@ID` conditions, the same files mean something else on each node. So they are read once for each node
-(see `cli.nodes`). A `Reading` is the result for one node. The name of the node is "" if one reading is
-enough.
+(see `cli.nodes`). The name of the node is "" if one reading is enough. A `Reading` is the result for one
+node: `written` as the parser returns it, and `ready` after this host has examined its scripts and keys.
 """
 
 from __future__ import annotations
@@ -186,6 +186,7 @@ def _warnings(readings: Mapping[str, Reading]) -> list[str]:
 def _servers_by_service(config: Config) -> dict[str, list[str]]:
     services: dict[str, list[str]] = {}
     for vs in config.virtual_servers:
+        # A pattern, such as a `dns_pool`, only has the settings for the servers of a pool.
         servers = (rs_name(vs, rs.endpoint) for rs in vs.real_servers if not rs.is_pattern)
         services.setdefault(vs_name(vs), []).extend(servers)
     return services

@@ -102,9 +102,11 @@ class Checkout(CheckoutFiles):
         """Return the source to parse: this checkout, or the rendered template with its includes."""
         if options.template is None:
             return self
+        # A text that the test has given is rendered in place of the template's file.
         inputs = TemplateInputs(self._texts, {}) if self._texts else None
         state = state_directory(options, {}).path
-        return render_limited(options.template, options.values, node_of(options), state, inputs).among(self)
+        rendered = render_limited(options.template, options.values, node_of(options), state, inputs)
+        return rendered.among(self)  # all other files come from this checkout
 
     def read(self, path: str) -> bytes | SourceProblem:
         if path in self._texts:

@@ -128,7 +128,7 @@ class DescribedBackends(Backends):
         if self.blackhole is not None:
             return
         self._sandbox = sandbox
-        with inside(None):
+        with inside(None):  # the servers belong to the test, so they start outside the daemon's sandbox
             raise_descriptor_limit()
             await self._open_blackhole()
             assert self.blackhole is not None
@@ -156,7 +156,7 @@ class DescribedBackends(Backends):
             server_class = DatagramServer if kind in DATAGRAM_KINDS else Server
             server = server_class(kind=kind, name=name)
         if kind in ("http", "lines"):
-            server.answers[""] = Answer(404, b"")
+            server.answers[""] = Answer(404, b"")  # the answer for all other paths
         server.answers.update({path: _answer(page) for path, page in description.pages.items()})
         server.proxy_protocol = bool(description.proxy_protocol)
         server.is_strict = True
@@ -179,6 +179,7 @@ class DescribedBackends(Backends):
         return self._contexts[name], str(directory / CERTIFICATE)
 
     def for_check(self, check: NetworkCheckConfig) -> Backend | None:
+        """Return the backend of a check, or None if the test lets it reach the real target."""
         address = check.target.address
         port = None if check.PORTLESS else check.target.port
         backend = super().for_check(check)
@@ -196,6 +197,7 @@ class DescribedBackends(Backends):
         return on_host or self.for_check(TcpCheck(target=endpoint))
 
     def is_absent(self, endpoint: Endpoint, *, is_datagram: bool | None) -> bool:
+        """Tell whether nothing listens there. `is_datagram=None` asks for any protocol and port."""
         if self._sandbox.is_in_reach(str(endpoint.address), endpoint.port or None):
             return False
         if not endpoint.port or is_datagram is None:

@@ -249,6 +249,8 @@ def examining_vrrp(
             vrrp_namespace, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
         )
     examination.gaps += doctor.gaps
+    # A DR server that was seen to send a connection back must have the virtual address. So drop the findings
+    # that it lacks it.
     remove_disproved(examination, doctor.balancing)
 
 
@@ -402,6 +404,7 @@ def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
     from keepalive_py.client_address.state import inspect
     from keepalive_py.system.state_directory import StateDirectory
 
+    # An empty record suffices, because it does not matter here who has loaded a module.
     ours = LoadedByUs(StateDirectory(""), "")
     states = (inspect(wanted(module), ours) for module in modules or [ToaModule(name="toa")])
     return list(dict.fromkeys(reader for state in states for reader in state.read_by))

@@ -51,6 +51,7 @@ def replace(
     plan = Preparation(old, new, extra, is_forced=is_forced)
     for line in plan.differences():
         step(f"  {line}")
+    # The baseline is keepalived's state, which the new program must reach. A return to keepalived has none.
     if plan.baseline and not is_forced:
         lost = plan.baseline.lost()
         if lost:
@@ -63,6 +64,7 @@ def replace(
         return
     # In the block below, a daemon that starts can tell that a takeover is under way, and systemd does not
     # react to the end of either program. `bridge` keeps the virtual addresses on this node.
+    # `plan.units` is None if systemd has not started the old program.
     ignoring_exits = plan.units.ignoring_exits() if plan.units else contextlib.nullcontext()
     with announced_takeover(), uninterrupted(), ignoring_exits:
         with bridge, contextlib.ExitStack() as undo:
