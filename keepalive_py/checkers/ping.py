@@ -24,7 +24,7 @@ class PingCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "PING_CHECK"
     SUMMARY: ClassVar[str] = "Send an ICMP echo request."
     EXAMPLE: ClassVar[str] = "connect_timeout 2"
-    SPEAKS: ClassVar[str] = "tcp"
+    SPEAKS: ClassVar[str] = "tcp"  # the protocol of the server that the test kit mocks for this check
     MESSAGES: ClassVar = ConnectionMessages("ICMP", "ICMP CHECK", "ICMP CHECK")
     PORTLESS: ClassVar[bool] = True
 
@@ -35,7 +35,7 @@ class PingCheck(NetworkCheckConfig):
                 "ignored-keyword",
                 "PING_CHECK does not use fwmark, as in keepalived",
                 field="fwmark",
-                may_recur=True,
+                may_recur=True,  # a reload may repeat this mistake for further servers
             )
 
     def sharing_key(self) -> tuple[object, ...]:

@@ -112,7 +112,9 @@ class Reactor:
     """The dispatcher of epoll events, and the owner of the timer wheels.
 
     - `wheel` has timeouts and retries.
-    - `routine` has the starts of all other checks, which wait if the process is overloaded.
+    - `routine` has the starts of checks that are not retries. They wait if the process is overloaded.
+    - `ring` is the io_uring, if one is used. Its descriptor is in the epoll set.
+    - `long_runs` limits the CPU time of checks whose servers keep sending.
     - `backlog` has callbacks for the next dispatch.
     - `timed_runs` counts the runs in progress. While there are any, the timer fires at every HEARTBEAT, so
       that `pauses` can notice when the process did not run.

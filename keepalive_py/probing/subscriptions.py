@@ -66,7 +66,7 @@ class Probes:
     ) -> None:
         subscription = self.subscriptions.get(checker)
         has_returned = self._note_departure(checker, server)
-        is_new_in_pool = subscription is None and server.rs.source
+        is_new_in_pool = subscription is None and server.rs.source  # only servers of pools have a source
         if has_returned or (is_new_in_pool and not checker.up):
             self._joined_at[checker] = self.engine.clock()
         if subscription is not None and has_returned:
@@ -99,6 +99,7 @@ class Probes:
     def subscribe(self, checker: CheckerState, first_in: float) -> Subscription:
         on_verdict = self._on_verdict_of_joining if checker in self._joined_at else self.on_verdict
         report = MethodType(on_verdict, checker)  # works like `partial`, in a third of the memory
+        # A check that runs a child process counts against its virtual server's limit of such processes.
         owner = ""
         if self.registry[checker.config.KIND].child and checker.server and checker.server.service:
             owner = vs_name(checker.server.service.vs)

@@ -87,7 +87,7 @@ class Workers:
         self._workers: Assignment = {}
         # Until `configure` they serve the checks that a reload removes.
         self._previous_assignments: list[Assignment] = []
-        self._imports = Condition()
+        self._imports = Condition()  # repeats `_retry_imports`, and reports its problems
         self._trial: Trial | None = None
         self._trial_timer: asyncio.TimerHandle | None = None
         self._retiring: set[asyncio.Task[None]] = set()
@@ -126,7 +126,8 @@ class Workers:
         """
         await self._imports.pause()
         reusable = self._workers
-        # The trial has seen the configuration before its pools were filled with servers.
+        # The trial has seen the configuration before its pools were filled with servers. `filled_from` is
+        # that original, if `config` is a filled copy.
         if self._trial is not None and self._trial.config is (config.filled_from or config):
             reusable = self._trial.workers
             self._trial = None
@@ -177,6 +178,7 @@ class Workers:
                 workers.update({(user, function): reusable[user, function] for function in functions})
                 continue
             names = {function: function.name.rpartition(":")[2] for function in functions}
+            # Each group has the names of functions that share their globals, and gets one worker.
             for group in find_groups(origin, set(names.values())):
                 members = tuple(function for function in functions if names[function] in group)
                 if members[0].is_ours:

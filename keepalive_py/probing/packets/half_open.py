@@ -62,7 +62,9 @@ class HalfOpenCheck:
     def __init__(self, syn_socket: SynSocket, request: SendSyn, on_result: OnResult) -> None:
         self._socket = syn_socket
         self._retransmit_delay = 0.0  # until the next retransmission
-        self._ticket = request.source.ticket  # for a check of a virtual address: see `ask_for_relay`
+        # If set, this token asks the daemon's relay to redirect the SYN to the virtual address on a DR or TUN
+        # server.
+        self._ticket = request.source.ticket
         self.port = request.target.port
         self.address = sockaddr(Endpoint(request.target.address, 0), request.source.interface)
         # A check with a source interface is never reused: the index changes if the interface is recreated.
