@@ -53,6 +53,7 @@ def find_attempts(table: NamedTable, services: Services) -> set[flows.Attempt] |
         if keys is None or len(attempts) + len(keys) * len(clients[target]) > MAX_LOOKUPS:
             return None
         for key in keys:
+            # A service by firewall mark or for all ports does not tell where its clients have connected.
             if key.endpoint is None or not key.endpoint.port:
                 return None
             virtual = (key.endpoint.address.packed, key.endpoint.port)
@@ -65,6 +66,7 @@ def _pending_clients(
 ) -> defaultdict[Target, list[AddressAndPort]] | None:
     """Return the clients with an open handshake, by target; None if a set may be incomplete."""
     clients: defaultdict[Target, list[AddressAndPort]] = defaultdict(list)
+    # A target is a real server, and its `way` is the forwarding method and family. Each way has its own set.
     for way in {target.way for target in targets}:
         elements = table.keys(f"pending_{way.name}")
         if len(elements) > MAX_PENDING:

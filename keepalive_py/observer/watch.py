@@ -1,4 +1,9 @@
-"""Feeds the detector with polls and the results of probes, and carries out what it decides."""
+"""Feeds the detector with polls and the results of probes, and carries out what it decides.
+
+The detector takes real servers out of their pools if clients fail there. A *target* is an address and port of
+such a server. A poll asks the kernel which targets have ignored or refused a client's SYN, and a *probe* is a
+handshake that this node tries itself.
+"""
 
 from __future__ import annotations
 
@@ -68,6 +73,11 @@ class Watch:
     def configure(
         self, members: Members, *, sees_all_answers: bool, unchanged: Container[ServiceState] = ()
     ) -> None:
+        """Observe these servers from now on.
+
+        `sees_all_answers` is false if a server's answer can pass another node. A reload shortens the timed
+        ejections, because it may fix their cause, except in the `unchanged` services.
+        """
         if not self.members.services:
             self._move_loop.start(self._move_clients, UNMOVED, is_due=False)
         self._detector.sees_all_answers = sees_all_answers

@@ -68,6 +68,7 @@ class PoolMemberships:
     def _create(self, key: str, vs: VirtualServer, now: float, *, is_reload: bool) -> PoolMembership | None:
         """Return the membership of a new or changed virtual server, or None if it needs none."""
         former = self.by_key.get(key) or self._removed.get(key)
+        # `source` names the pool that a server comes from. It is empty for an ordinary server of the file.
         has_registered = any(server.source for server in vs.real_servers)
         is_still_draining = former is not None and _is_still_draining(former, is_reload)
         if not vs.has_dns_pools and not has_registered and not is_still_draining:
@@ -141,7 +142,10 @@ class PoolMemberships:
         return self._states_by_key
 
     def effective(self) -> Config:
-        """Return the configuration with the servers of all memberships."""
+        """Return the configuration with the servers of all memberships.
+
+        If it is a copy, its `filled_from` refers to the written configuration.
+        """
         if not self.by_key:
             return self._written
         services = []

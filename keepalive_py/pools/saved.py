@@ -1,7 +1,7 @@
 """Save the members of DNS pools and the servers that are being drained, so that they survive a restart.
 
-They are kept as JSON in the state directory. `pools.membership` explains memberships and leavers, and
-`pools.dns.removals` the fields `kept`, `removed`, `surplus` (there `newcomers`) and `vacancies`. The members
+They are kept as JSON in the state directory. A membership is the state of one virtual server: a listing of
+the members of each DNS pool, and the leavers, servers that stay a while after being dropped. The members
 of registered pools are saved by `system/saved_pools.py` instead, because loading a configuration needs them.
 """
 
@@ -69,11 +69,13 @@ def _membership_as_json(membership: SavedMembership) -> Json:
     for key, listing in membership.listings.items():
         pools[key] = {
             "members": [_member_as_json(member) for member in listing.members],
+            # The state of `max_removals`: the dropped servers that it keeps, and the recent removals.
             "kept": list(listing.removals.expiries.kept),
             "removed": listing.removals.expiries.removed,
+            # New servers that have replaced no other yet, and the times at which unreplaced ones have left.
             "surplus": listing.removals.newcomers,
             "vacancies": listing.removals.vacancies,
-            "missing": listing.missing,
+            "missing": listing.missing,  # the members that DNS no longer lists
         }
     return {"pools": pools, "leaving": [_leaver_as_json(leaver) for leaver in membership.leavers]}
 

@@ -50,12 +50,12 @@ class Listing:
     def __init__(self, pool: DnsPool) -> None:
         self.pool = pool
         self.members: dict[str, Member] = {}  # by the text of the endpoint
-        self.removals = Removals()
-        self.returns = Returns(pool.max_ttl)
+        self.removals = Removals()  # the recent changes that count for `max_removals`
+        self.returns = Returns(pool.max_ttl)  # notices servers that keep leaving and returning
         self.left_out: list[LeftOut] = []
         self.has_reply = False  # DNS has listed servers or denied the name
         self.is_empty_in_dns = False  # as of the last reply
-        self._ranking = Ranking()
+        self._ranking = Ranking()  # turns the priorities and weights of SRV into tiers and weights
         # By member: since when the answers lack it. Pauses move this time forward.
         self._missing_since: dict[str, float] = {}
         # The time since which DNS has given no complete answer; None while the last answer was complete.
@@ -145,7 +145,8 @@ class Listing:
         """Stop or start the clock of `hold_time`. The time of a pause does not count as missing."""
         if self._paused_at is not None:
             for name, since in self._missing_since.items():
-                self._missing_since[name] = now - (self._paused_at - since)
+                missing_for = self._paused_at - since
+                self._missing_since[name] = now - missing_for
         self._paused_at = now if is_paused else None
 
     # ------------------------------------------------------------ departures
