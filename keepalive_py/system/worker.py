@@ -237,6 +237,7 @@ class WorkerProcess:
                 raise
 
     async def _spawn(self) -> None:
+        # Prefer a process that was forked for this module at the start, because it shares memory with ours.
         self._process, ours = forked.take(self.module, self.descriptors) or self._create()
         self._started_at = time.monotonic()
         self._closed.clear()

@@ -156,8 +156,10 @@ def load_program(name: str, kind: int, attach_type: int, code: bytes, license_te
     addresses = ctypes.addressof(code_buffer), ctypes.addressof(license_buffer)
 
     def load(log: ctypes.Array[ctypes.c_char] | None) -> int:
+        # log_level, log_size and log_buf.
         log_fields = (0, 0, 0) if log is None else (1, len(log), ctypes.addressof(log))
         head = struct.pack("IIQQIIQ", kind, len(code) // 8, *addresses, *log_fields)
+        # kern_version and prog_flags stay 0. Then come prog_name, prog_ifindex and expected_attach_type.
         return bpf(Command.PROGRAM_LOAD, head + struct.pack("8x16sII", name.encode(), 0, attach_type))
 
     try:
@@ -186,6 +188,7 @@ def detach(cgroup: int, program: int, attach_type: int) -> None:
 def attached(cgroup: int, attach_type: int) -> tuple[int, ...]:
     """Return the ids of the programs that are attached to a control group."""
     ids = (ctypes.c_uint32 * MAX_PROGRAMS)()
+    # target_fd, attach_type, query_flags, attach_flags, prog_ids and prog_cnt.
     request = ctypes.create_string_buffer(
         struct.pack("IIIIQI", cgroup, attach_type, 0, 0, ctypes.addressof(ids), MAX_PROGRAMS),
         ATTRIBUTES_BYTES,
@@ -216,7 +219,7 @@ def program_info(descriptor: int) -> tuple[str, str, tuple[int, ...]]:
 def map_by_id(number: int) -> tuple[str, Map]:
     """Return name and map. Needs CAP_SYS_ADMIN."""
     descriptor = bpf(Command.MAP_BY_ID, struct.pack("I", number))
-    info = ctypes.create_string_buffer(40)
+    info = ctypes.create_string_buffer(40)  # struct bpf_map_info, up to the end of its name
     bpf(Command.INFO, struct.pack("IIQ", descriptor, len(info), ctypes.addressof(info)))
     kind, _id, key_size, value_size, _entries, _flags, name = struct.unpack("6I16s", info.raw[:40])
     return name.rstrip(b"\0").decode(), Map(descriptor, kind, key_size, value_size)

@@ -62,6 +62,7 @@ def decode_entries(
             continue
         length = len(rows[0]) - DETAILS.size - LABEL.size  # of the Record, whose last byte is the state
         width = SIZES[length] + 2  # of an address with its port
+        # A Record has one byte for the protocol, and then the client, virtual, local and server endpoints.
         virtual = slice(1 + width, 1 + 2 * width)
         server = slice(1 + 3 * width, 1 + 4 * width)
         for row in rows:
@@ -97,4 +98,5 @@ def _find_layout(entry: bytes) -> Layout | None:
         *locate(LABELS, ATTRIBUTE.size, LABEL.size),
     )
     headers = expand(*((start, ATTRIBUTE.size) for start, _ in attributes.values()))
-    return Layout([*headers, record[0]], [*record, *details])
+    # Entries form a group if they have the same attribute headers and the same protocol (`record[0]`).
+    return Layout(signature=[*headers, record[0]], record=[*record, *details])

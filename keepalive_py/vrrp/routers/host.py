@@ -30,7 +30,10 @@ def _was_held_back(router: VirtualRouter, reason: Reason) -> bool:
 
 
 class RouterHost:
-    """The implementation of `Host` and `GroupHost`. `ports` is the live dictionary of `Speaker`, by name.
+    """The callbacks through which virtual routers and sync groups act (`Host` and `GroupHost`).
+
+    A `Port` is one router with its sockets and its timer. `ports` has them by instance name, and the caller
+    keeps that mapping up to date.
 
     Each action runs within `Port.attempt`, so that an exception in it does not abort the state transition.
     """
