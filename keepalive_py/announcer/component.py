@@ -104,6 +104,8 @@ class Announcer(Component):
 
     async def configure(self, config: Config) -> None:
         self._config = config
+        # After a boot, an address that the host itself has added has no clients yet. So it waits for its
+        # checks, instead of staying announced.
         follows_boot = self._is_starting and self._source.has_booted()
         self._is_starting = False
         block = block_of(config)
@@ -161,6 +163,7 @@ class Announcer(Component):
         if self.task is not None:
             for address, state in self.task.vips.states().items():
                 blocker = self.task.vips.blocker_of(address)
+                # VISIBLE are the states in which the routing daemon should export the address.
                 export = None if state in VISIBLE else self.task.export_of(address)
                 yield HeldAddress(
                     address,

@@ -185,6 +185,7 @@ class Feed(RouteFeed):
         self._announced = dict(routes)
 
     def on_input(self, data: bytes) -> bool:
+        """Take a piece of ExaBGP's reply. Return whether it lists routes that an earlier feed has left."""
         lines, _, self._partial_line = (self._partial_line + data).rpartition(b"\n")
         listed: set[Route] = set()
         for routes in parse_routes(lines.decode(errors="replace")).values():
@@ -204,6 +205,7 @@ class Feed(RouteFeed):
         # Unlike other routing daemons, ExaBGP does not add the node's own AS to a given path. So the path
         # gets `prepend[0]`, which is that AS, once more.
         longer = f"{line} as-path [ {' '.join(map(str, (prepend[0], *prepend)))} ]"
+        # If `prepend_to` names peers, only they get the longer path. Otherwise all do.
         print(line if self.source.prepend_to else longer, file=self._output)
         for peer in self.source.prepend_to:
             print(f"neighbor {peer} {longer}", file=self._output)

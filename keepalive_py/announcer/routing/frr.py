@@ -65,6 +65,7 @@ class Client(RoutingDaemonClient):
     """The client of FRR. `location` is a pathspace (`vtysh -N`), or the directory of the sockets if it has a
     slash."""
 
+    # An address that moves must leave its old interface first, or FRR 8.4 keeps the old route attributes.
     delete_before_add = True
 
     def __init__(self, location: str = "") -> None:
