@@ -61,6 +61,7 @@ class Connection:
         if response.content_type != "application/json":
             return data.decode("utf-8", "replace")
         reply = json.loads(data)
+        # An older daemon uses the former names of renamed fields. Add their present names.
         aliases.shape_of(resource).add_present(reply)
         return reply
 

@@ -50,7 +50,8 @@ class _Validation(NamedTuple):
 class Node:
     """The files as one node reads them.
 
-    `original` is the parsed result from when they were last read or saved.
+    `original` is the parsed result from when they were last read or saved. Keywords that keepalived does not
+    know are written to the *side file*, keepalive_py.conf, unless `extensions_in_main` is set.
     """
 
     def __init__(self, options: Options, storage: Storage, extensions_in_main: bool) -> None:
@@ -77,6 +78,7 @@ class Node:
         loaded = build.load(files.main, files, files.read_options, REGISTRY, options.extra_file)
         if options.checkout is not None:
             loaded = require_includes(loaded, CheckoutFiles(options.checkout))
+        # If the main file comes from a template, point the diagnostics to the template's lines.
         return loaded if files.rendered is None else mapped(loaded, files.rendered)
 
     @property

@@ -99,12 +99,12 @@ def run(args: argparse.Namespace) -> int:
     switch = None
     if args.switch:
         switch = Switch(
-            args.switch,
-            tuple(args.node),
-            tuple(args.mate),
-            args.router_id,
-            tuple(args.upstream),
-            tuple(args.servers),
+            peer=args.switch,
+            others=tuple(args.node),
+            mates=tuple(args.mate),
+            router_id=args.router_id,
+            routers=tuple(args.upstream),
+            server_networks=tuple(args.servers),
         )
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
     for note in notes(loaded.config, block, switch, args):
@@ -118,6 +118,8 @@ def notes(
     """Yield a note for each case in which the rendered file is not enough."""
     if config.local_address_groups and not config.virtual_servers:
         yield NO_SERVICES
+    # The routes to FULLNAT's local addresses: `own` cover those of this node, and `ranges` those of all
+    # nodes.
     local_routes = expected_local_routes(config)
     if switch is not None and not switch.mates and local_routes.ranges and has_two_switches(block):
         yield NO_MATE
