@@ -3,8 +3,9 @@
 This module words each diagnostic, suggests what was meant, and keeps secrets out of the message.
 
 A *loss* is a diagnostic about a setting that is written but ignored; a reload that adds a loss is refused.
-`loses`, `may_recur` and `drops_block` are explained at the fields of `Diagnostic`. An `exit_class` of None
-makes a diagnostic a warning, which does not change the exit status of `-t`.
+`loses` says whether a diagnostic is one. With `may_recur`, a reload may repeat a loss that the running
+configuration already has. `drops_block` means that a whole block is left out. An `exit_class` of None makes a
+diagnostic a warning, which does not change the exit status of `-t`.
 """
 
 from __future__ import annotations
@@ -92,6 +93,8 @@ def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
     not count."""
     if keyword.no_effect_reason:
         return True
+    # `intended` is what the author evidently meant, such as 5 for `5;`. `used` is a substitute that the
+    # parser stores instead of ignoring the line.
     if bad.intended is UNSET or bad.used is not UNSET:
         return False
     default = UNSET if keyword.inherit else keyword.default

@@ -62,7 +62,7 @@ class ConfigFiles:
         if isinstance(content, SourceProblem):
             self._diagnostics.add(preprocess_diagnostics.unreadable_main_file(path, content))
         else:
-            self._open(path, content, None)
+            self._open(path, content, included_from=None)
 
     def include(self, include: Include, span: Span) -> None:
         """Find the files that the `include` line at `span` names, and push them onto the stack.
@@ -83,6 +83,7 @@ class ConfigFiles:
         missing = resolution.missing
         if missing is Missing.WILDCARD:
             self._diagnostics.empty_includes += 1
+        # `missing` says why nothing was found. Its value is the bit of the check that makes this an error.
         is_error = missing is not None and bool(checks & missing.value)
         if missing is not None and (is_error or missing is not Missing.WILDCARD):
             self._diagnostics.add(

@@ -86,6 +86,8 @@ class DelayLine(Kind):
         if len(line.words) < 2:
             summary = f"`{line.keyword}` has no delay"
             raise BadValue(summary, expected="a time in seconds", word=0, exit_class=None)
+        # An invalid number may have a substitute that is stored anyway. `used_as` turns that substitute into
+        # the value of the whole line.
         with used_as(lambda down: LinkDelay(line.keyword, down, down)):
             down = Seconds(0, 255).parse(line)
         up = down
