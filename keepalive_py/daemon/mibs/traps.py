@@ -85,6 +85,7 @@ def of_instance(block: VrrpInstance, state: str) -> Trap:
 
 
 def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
+    """Yield the traps of the standard VRRP MIBs for a new master. `parts` names the enabled MIBs."""
     if "rfcv2" in parts and row.instance.router.version == 2:
         address = variables(rfc.V2_ENTRY, rfc.V2_ROUTERS, row, V2_MASTER_ADDRESS, index=row.v2_index)
         yield V2_NEW_MASTER_TRAP, list(address)
@@ -112,6 +113,10 @@ def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap
 
 
 def has_trap(event: events.Event) -> bool:
+    """Tell whether an event gets a trap.
+
+    There is none for an event without a log line (`quiet`), or for a server that is leaving its dynamic pool.
+    """
     if type(event) in QUORUM_STATES:
         return True
     return isinstance(event, SERVER_EVENTS) and not getattr(event, "quiet", False) and not event.rs.is_leaving

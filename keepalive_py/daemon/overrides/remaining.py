@@ -1,5 +1,8 @@
 """Counts the connections that a drained server still has on this node.
 
+An *override* is an operator's order for a server, such as a drain. A *slot* is one IPVS service of a virtual
+server; a group has several.
+
 A count that is unknown is reported as None and never as 0, because 0 tells `drain --wait` that the drain is
 complete.
 """
@@ -109,6 +112,7 @@ def count_of_server(
     balancer: LoadBalancer, service: ServiceState, index: int, counters: Mapping[ServiceKey, ServiceCounters]
 ) -> Remaining:
     """Count the connections of the real server at `index`, in all IPVS services of its virtual server."""
+    # There is no count while the table cannot be written, or while the counters may miss clients.
     if blocker := balancer.writer.error or balancer.flow_expiry.blocker(service):
         return Remaining(None, blocker)
     rs = service.vs.real_servers[index]

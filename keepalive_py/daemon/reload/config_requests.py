@@ -85,7 +85,7 @@ class ConfigRequests:
             "origin": running.origin,
             "reloading": reloader.is_reloading or life_cycle.is_busy,
             "trial": self._last_trial(),
-            "verified": reloader.verified,
+            "verified": reloader.verified,  # whether the table was as desired after the last reload
             "refused": None if rejected is None else rejected.as_json(),
             "pending_confirmation": None if pending is None else pending_json(pending),
             "holds": [hold.as_json() for hold in life_cycle.holds],
@@ -111,7 +111,7 @@ class ConfigRequests:
             "applied_at": round(self._reloader.applied_at, 3),
             "generation": generation.number if generation is not None else None,
             "state": self._life_cycle.state.value,
-            "instead_of_files": running.why or None,
+            "instead_of_files": running.why or None,  # why the files are not what runs
         }
 
     async def history(self) -> list[Json]:
@@ -255,6 +255,10 @@ class ConfigRequests:
         return await self._status_after(self.submit(ReloadRequest(generation=number)))
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
+        """Apply the registered servers without a reload. Return the refused pools, each with the reason.
+
+        These servers may be newer than the disk, so a preview adds them too (`with_offered_pools`).
+        """
         return await self._reloader.offer_pools(pools)
 
     async def _status_after(self, reload: Reload) -> Json:

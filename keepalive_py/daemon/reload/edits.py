@@ -1,6 +1,6 @@
 """Finds the edit between two snapshots of a configuration: the files that operators have changed.
 
-`holds` stores edits, and later asks which of their files still have the same text.
+`holds` keeps failed edits from running again. It asks which of their files still have the same text.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ class WrittenFiles:
         return {path: digest for path, digest in same.items() if digest != ABSENT or self._is_included(path)}
 
     def _is_included(self, path: str) -> bool:
+        """Tell whether the configuration has tried in vain to read the file, or has a pattern for it."""
         capture = self._capture
         return path in capture.problems or any(fnmatchcase(path, pattern) for pattern in capture.matches)
 
