@@ -66,6 +66,8 @@ class DpvsDataplane:
     def __init__(self, agent: DpvsAgent | None = None) -> None:
         self.agent = agent or DpvsAgent()
         self._client = AgentClient(self.agent)
+        # What we know of the table. `entries` is the last reading with the steps since, `written` has the
+        # services as we last sent them, and `inherited` the options that an earlier process has saved.
         self._table = DpvsTable(self._client)
         self._addresses = DeviceAddresses(self._client, self.agent)
         self._network = DeviceNetwork(self._client, self.agent)
@@ -135,6 +137,7 @@ class DpvsDataplane:
         services = [step.service for step in steps if isinstance(step, AddService | EditService)]
         async with self._lock:
             if self._saved is not None and services:
+                # This removes the saved options if these steps would make them wrong.
                 await self._saved.before_writing(services)
             if services or any(isinstance(step, DeleteService) for step in steps):
                 self._save_soon()
@@ -160,6 +163,7 @@ class DpvsDataplane:
                 refusals.append(StepError(step, number, str(error)))
         for request in wire.merge_requests(requests):
             step = request.steps[0]
+            # First add the addresses and routes that the step needs. `provide` returns why it could not.
             reason = await self._network.provide(step)
             if not reason:
                 reason = await self._addresses.provide(step, self._table.entries.get(key))

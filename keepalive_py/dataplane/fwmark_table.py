@@ -38,6 +38,7 @@ MARK: Final = struct.Struct("=I")
 # The errors that show that the kernel's table is not as we last saw it: another program has changed it.
 TAMPERING_ERRORS: Final = frozenset((errno.EEXIST, errno.ENOENT, errno.ENOTEMPTY, errno.EBUSY))
 
+# For each fwmark service, the addresses and ports of a `virtual_server_group` that get its mark.
 Marked = dict[ServiceKey, tuple[FwmarkRange, ...]]
 
 
@@ -58,12 +59,13 @@ class FwmarkTable(NamedTable):
 
     def read(self) -> None:
         """Update `marked` from the kernel. Raises KernelError if another program uses the table."""
-        chains = self.lookups()
+        chains = self.lookups()  # by chain: for each rule, the name of the map that it uses
         if chains.keys() - {CHAIN}:
             hint = f"the nf_tables table {self.name} has chains of another program"
             hint += ", set another name with nftables_ipvs"
             raise KernelError("mark the addresses of groups", errno.EEXIST, hint)
         protocols = {protocol for protocol, name in MAPS.items() if name in chains.get(CHAIN, ())}
+        # Our chain has exactly one rule for each map.
         is_ours = CHAIN in chains and len(protocols) == len(chains[CHAIN]) and self._is_at_hook()
         if not is_ours:
             self.marked = {}

@@ -70,7 +70,11 @@ class TableReader:
                 self._written.pop(step.key, None)
 
     async def read_table(self, flavour: Flavour, let_pass: LetPass) -> Table:
-        """Return the table with all changes that this process has made until the return."""
+        """Return the table with all changes that this process has made until the return.
+
+        `flavour` describes the kernel's variant of IPVS, mainline or patched. `let_pass` is called between
+        services, without the lock. It writes urgent changes, such as the removal of a failed server.
+        """
         reading = object()
         changed = self._changed_during_reading[reading] = set()
         decoder = DestinationDecoder(flavour)
@@ -116,6 +120,7 @@ class TableReader:
         if known is not None and known_digest == digest and known.service == service:
             return known
         before = {} if known is None else known.destinations
+        # The objects that the decoder reuses if the kernel has the same settings.
         expected = {
             (server.endpoint.address.packed, server.endpoint.port): server
             for server in chain(before.values(), written.values())
@@ -189,7 +194,8 @@ class TableReader:
             for message in messages:
                 with contextlib.suppress(wire.Foreign):  # as `IpvsSocket.dump` does
                     answers.append(decode(memoryview(message)))
-                if await self._time_slice.after_small_step():
+                has_yielded = await self._time_slice.after_small_step()
+                if has_yielded:
                     await let_pass()
             services = dict(answers)
             if len(services) == len(answers):

@@ -49,6 +49,8 @@ class IpvsSwitches:
             self._sysctls = SysctlManager(self.namespace, self._save)
             # The switches that an earlier process has turned on were 0 before, and are ours to restore.
             self._sysctls.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
+        # `switch_on` also restores the switches that it is not given, so it is needed even if none is wanted.
+        # `watch` then repairs what other programs change.
         if wanted or self._sysctls.originals or not self._sysctls.is_idle:
             with log.attempt("the switches of IPVS"):
                 self._sysctls.switch_on(*(DIRECTORY + name for name in wanted))
@@ -61,5 +63,6 @@ class IpvsSwitches:
 
 
 def _parse(saved: Json) -> set[str]:
+    """Return the saved names, or none after a reboot, which has reset the switches."""
     names = typed(saved["switched_on"], list)
     return {name for name in NAMES if name in names} if saved["boot_id"] == boot_id() else set()

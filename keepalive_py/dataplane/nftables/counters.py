@@ -44,6 +44,7 @@ class Statistics:
     ) -> dict[ServiceKey, ServiceCounters]:
         """Return the counters of the services, and with `servers` those of their servers too.
 
+        Without `is_exact`, open connections are estimated from a sample of conntrack.
         This blocks, and must be called in the network namespace of the table.
         """
         table = {service.entry.service.key: service.entry for service in placed}
@@ -85,6 +86,8 @@ class Statistics:
         key = service.key
         kind = kind_of(key)
         clients = Counter[bytes]()  # the number of persistent clients of each target
+        # A persistence map leads from clients to their *target*, the encoded address and port of a server. If
+        # its values omit the port, `client_map.port` has it.
         for client_map in placed.client_maps():
             elements = kernel.elements(client_map.name).values()
             clients.update(value + client_map.port for value, _ in elements if isinstance(value, bytes))
@@ -99,7 +102,7 @@ class Statistics:
             active, inactive = counts.of((key, endpoint))
             server = target if kind.with_port else endpoint.address.packed
             destinations[endpoint] = counters(server, active, inactive, clients[target])
-        return ServiceCounters(counters(b""), destinations)
+        return ServiceCounters(counters(server=b""), destinations)
 
 
 def _read_totals(kernel: NamedTable, table: Table) -> Totals:

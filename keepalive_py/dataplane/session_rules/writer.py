@@ -1,4 +1,6 @@
-"""Writes the tables that `wanted` builds into the kernel, and reports what keeps them from working.
+"""Writes the nftables tables that support connections, and reports what keeps them from working.
+
+The tables are for timeouts, the SYN proxy and more (see PURPOSES). The module `wanted` builds them.
 
 `component.SessionRules` calls it. Between calls, the `TableReconciler` repairs what other programs change.
 """
@@ -141,6 +143,7 @@ class RuleWriter:
             return await asyncio.to_thread(run_in, self._namespace, work)
 
     async def _compute(self, config: Config, marks: FwmarkAllocation, timeouts: LvsTimeouts) -> Needs:
+        """Rebuild `_wanted` if its inputs have changed. Return the services, sorted by their needs."""
         if self._needs is None or self._needs[0] is not config or self._needs[1] is not marks:
             needs = await self._in_namespace(lambda: Needs(config, marks, in_ipvs=self._in_ipvs))
             self._needs = config, marks, needs
@@ -165,6 +168,7 @@ class RuleWriter:
         return needs
 
     async def _apply_timeouts(self, limits: Mapping[ServiceKey, int], checked: Targets) -> None:
+        """Put the shortened timeouts and the rules for checks into `_wanted`. Nothing is written yet."""
         is_new = (limits, checked) != (self._limits, self._checked)
         if is_new and self._settings is not None and TIMEOUTS in self._wanted:
             needs, timeouts, tcp = self._settings
@@ -185,6 +189,7 @@ class RuleWriter:
                 "a standard kernel has it for FNAT by address and port, or with port 0 alone on its address",
                 "remove `syn_proxy`, or change the service",
             )
+        # `translated` are the services with FULLNAT, and all services of the nftables dataplane.
         if needs.translated and (self._in_ipvs or session_replication_of(config.extensions)):
             with contextlib.closing(KernelRuleset()) as ruleset:
                 for table, name in sorted(ruleset.flowtables_for_translated()):
