@@ -43,6 +43,7 @@ class DefeatedRules:
         """Return the problems of a service. Plain IPVS, whose packets pass `input`, has none."""
         if self._checks.passes_input:
             return []
+        # A service without an address is selected by a firewall mark.
         find = self._late_mark_problems if service.address is None else self._dnat_problems
         problems: list[Problem] = []
         # If the rules cannot be read, `NodeChecks` reports that at its firewall step.
@@ -84,9 +85,12 @@ class DefeatedRules:
                     )
 
     def _runs_after_dataplane(self, prerouting: BaseChain) -> bool:
+        """Tell whether a chain of `prerouting` sees a packet only after the dataplane has taken it."""
         if prerouting.is_nat and not self._checks.has_fullnat_patches:
             return False
-        return prerouting.priority > self._checks.priority
+        chain_priority = prerouting.priority
+        dataplane_priority = self._checks.priority
+        return chain_priority > dataplane_priority
 
     def _late_mark_problems(self, service: Service) -> Iterator[Problem]:
         """Find rules that set the service's firewall mark only after the dataplane has seen the packet."""

@@ -373,6 +373,7 @@ class Doctor:
         devices = [link.name for link in checks.host.links.values() if link.is_up and not link.is_loopback]
         # Whether conntrack is already in use on this node. Only then may the tracer's rules use it.
         is_tracked = not checks.has_ipvs or read_sysctl(TRACKED_CONNECTIONS) not in ("", "0")
+        # FULLNAT, whose services have `local` addresses, uses conntrack too.
         is_tracked |= any(service.local for service in services)
         try:
             if services and self._wait:
@@ -581,6 +582,7 @@ class Doctor:
     ) -> Iterator[Finding]:
         """Yield the findings about the return path and the tunnel's MTU that the connections of clients
         show."""
+        # With "answers_lost" the server has answered, although the client has not got the answer.
         has_answers = any(result.kind == "answers_lost" for result in seen)
         silent = {result.server for result in seen if result.kind == "no_answer"}
         # So few stuck connections may be stray packets. They do not count against a server that has served
@@ -626,7 +628,9 @@ def _set_client_flags(report: Report, seen: Sequence[TraceResult], *, has_handsh
 def _may_lack_remote_clients(
     checks: NodeChecks, service: Service, served: Collection[Address], programs: Iterable[Listener]
 ) -> bool:
+    """Tell whether the service may have no clients on other hosts. `served` are its known clients."""
     address = service.address
+    # `managed` are the addresses that the daemon adds and removes itself.
     is_on_other_node = address and address in checks.managed and not checks.host.is_local(address)
     if served:
         return all(map(checks.host.is_local, served))

@@ -126,7 +126,7 @@ class InputFilters:
             next_client = simulation.next_source
 
     def _admitted_ranges(self, service: Service) -> list[Span]:
-        """Return the ranges of addresses that the service's access lists admit."""
+        """Return the addresses that the service's access lists admit, as half-open ranges of numbers."""
         policy = self._access_policies.of(service.vs)
         family = service.key.family
         if (policy, family) not in self._admitted:
@@ -160,8 +160,9 @@ def _denials_of_packet(
     rule = simulation.possible_drop(Hook.INPUT, _at_input(packet))
     if not rule:
         return
+    # The FULLNAT kernel takes the packet within `prerouting`, so only the chains before that count.
     if has_fullnat_patches:
-        if simulation.drop(Hook.PREROUTING, packet, PATCHED_PRIORITY):
+        if simulation.drop(Hook.PREROUTING, packet, before=PATCHED_PRIORITY):
             return
     elif simulation.drop(Hook.PREROUTING, packet) or _is_dropped_at_forward(simulation, service, packet):
         return

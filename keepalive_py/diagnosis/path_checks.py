@@ -139,6 +139,7 @@ class Path:
         """Plan the probes of NAT and FULLNAT, and of a server on this node."""
         if self.method is Forwarding.FNAT and not self.route.is_local:
             # Skip the local addresses that the daemon or VRRP has yet to add: no answer could reach them.
+            # `interface` is where the daemon adds the address, or "".
             usable = [
                 address
                 for address, interface in self.service.local.items()
@@ -315,6 +316,7 @@ class Path:
         if unbound := self._checks.unbound_problem(self.service, lost[0]):
             return failed(Step.RETURN_PATH, replace(unbound, severity=self._severity))
         vip = self.service.address
+        # With BGP, the routes to the local addresses lead here. It is up while this node can take answers.
         bgp_link = next((link for link in self._host.links.values() if link.name == LOCAL_INTERFACE), None)
         is_elsewhere = vip is not None and vip in self._checks.managed and not self._host.is_local(vip)
         if is_elsewhere or (bgp_link and not bgp_link.is_up):
@@ -406,6 +408,7 @@ class Path:
         # has that state from the client's SYN on, so there it proves nothing.
         has_passed = is_answering or (not self._checks.has_ipvs and stuck[0].state == "SYN_RECV")
         if self.method is Forwarding.NAT and not has_passed:
+            # SYNs with a forged source leave the same entries in IPVS, so only a lost probe confirms this.
             is_guessed = self._checks.has_ipvs and not is_probe_lost
             return replace(self._no_return_route(evidence), may_be_forged=is_guessed)
         host = "this node" if self.method in TRANSLATED else "the server"
