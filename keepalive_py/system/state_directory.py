@@ -110,7 +110,7 @@ class StateDirectory:
             make_directory(self.path)
             self._refuse_foreign()
             make_directory(os.path.dirname(file))
-            set_aside(file)
+            set_aside(file)  # a file that was found unreadable is kept under another name
             write_atomic(file, content, durable=True)
         except OSError as error:
             self._log_error(error)
@@ -127,6 +127,7 @@ class StateDirectory:
             self.write(name, content)
 
     def retry(self) -> None:
+        """Write again the files whose last write has failed."""
         disk.start(self.path, self._write_unsaved, key=self._write_unsaved).wait()
 
     def _write_unsaved(self) -> None:

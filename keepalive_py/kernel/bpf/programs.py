@@ -1,4 +1,6 @@
-"""Loads the compiled programs of programs.json, and finds those that are attached to a control group.
+"""Loads the compiled eBPF programs of programs.json, and finds those that are attached to a control group.
+
+The programs insert and read the TCP option with the client's address (TOA).
 
 These functions block: the kernel verifies a program for up to half a second.
 """
@@ -111,10 +113,10 @@ def load(
     maps: dict[str, Map] = {}
     programs: dict[str, int] = {}
     try:
-        for name, numbers in content["maps"].items():
+        for name, definition in content["maps"].items():
             old = (existing or {}).get(name)
-            fits = old is not None and old.shape == tuple(numbers[:3])
-            maps[name] = old if old is not None and fits else syscall.create_map(name, *numbers)
+            fits = old is not None and old.shape == tuple(definition[:3])
+            maps[name] = old if old is not None and fits else syscall.create_map(name, *definition)
         for name, program in content["programs"].items():
             if name in without:
                 continue

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
 
 GROUP: Final = 9  # NFNLGRP_NFTRACE
 MESSAGE: Final = nft.SUBSYSTEM << 8 | 17  # NFT_MSG_TRACE
+# The attributes of a trace event (NFTA_TRACE_*).
 TABLE, CHAIN, HANDLE, TYPE, VERDICT, ID = range(1, 7)
 NETWORK_HEADER = 8
 TRANSPORT_HEADER = 9
@@ -51,6 +52,7 @@ INCOMING = 10
 OUTGOING = 12
 MARK = 14
 POLICY = 16
+# Verdicts.
 DROP = 0
 ACCEPT = 1
 STOLEN = 2
@@ -135,13 +137,15 @@ def _add_sampling(table: Objects, family: Family) -> None:
     digit = nft.DIGIT[family]
     source = SOURCE_FIELDS[family]
     target = TARGET_FIELDS[family]
+    # `clients` has the selected clients, and `translated` their sources after NAT. `requests` and `answers`
+    # hold the rate limit of each connection, one set for each direction.
     for name in ("translated", "requests", "answers"):
         table.sets[name + digit] = Set(source, flags=SET_DYNAMIC, size=2 * MAX_CONNECTIONS)
     table.sets[f"clients{digit}"] = Set(source, flags=SET_DYNAMIC, size=MAX_CONNECTIONS)
     note = rule.only(family) + rule.load(*source) + rule.count_in(f"translated{digit}")
     table.chains[f"translated{digit}"] = Chain((note,))
     for name, endpoint in ((f"requests{digit}", source), (f"answers{digit}", target)):
-        excess = rule.load(*endpoint) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
+        excess = rule.load(*endpoint) + rule.exceeds_rate(name, per_second=1, burst=FIRST_PACKETS)
         sample = (rule.only(family) + excess + rule.ACCEPT, START_TRACING)
         table.chains[name] = Chain((_trace_fin(family), *sample) if endpoint is source else sample)
 
@@ -181,6 +185,7 @@ def _select(key: ServiceKey, client: Address | None) -> Iterator[bytes]:
 
 
 def _follow(family: Family) -> Iterator[bytes]:
+    """Yield the rules that send the packets of selected clients, and ICMP "too big", on to be traced."""
     digit = nft.DIGIT[family]
     source = SOURCE_FIELDS[family]
     target = TARGET_FIELDS[family]
