@@ -53,6 +53,7 @@ class VrrpCore:
             with log.attempt(STATES):
                 self.speaker.yield_mastership(message.reasons, message.unfit)
         elif isinstance(message, messages.SendGratuitous):
+            # A port is a virtual router at run time. The speaker has one for each instance.
             port = self.speaker.ports.get(message.instance)
             if port is not None and port.router.state is RouterState.MASTER:
                 port.router.host.send_gratuitous(port.router, 1)

@@ -74,6 +74,7 @@ class VrrpProcess(VrrpCore):
         with contextlib.suppress(OSError):
             write_setting(NAME_FILE, process.name)
         is_first = self._scheduled is None
+        # Masters of the previous process continue, and that process no longer sends their adverts.
         adverts_are_waiting = message.masters and message.predecessor is None
         if is_first and not adverts_are_waiting:
             _preload_pyroute2(interfaces)
@@ -176,13 +177,13 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
         return
     loop = asyncio.get_running_loop()
     if message.alarm is not None and isinstance(loop, VrrpLoop):
-        loop.use_alarm(message.alarm)
+        loop.use_alarm(message.alarm)  # the descriptor of the watchdog timer
     process = VrrpProcess(channel, message.state_directory)
     while message is not None and not isinstance(message, messages.Stop | messages.GoOn):
         with log.guard("VRRP"):
             process.handle(message)
         message = await received.get()
-    if isinstance(message, messages.GoOn):
+    if isinstance(message, messages.GoOn):  # an upgrade begins
         await process.wait_for_successor()
     await process.close(keep=isinstance(message, messages.Stop) and message.keep)
     # Without `Stop` the main process is gone, so the notify scripts for the stop have to run here.

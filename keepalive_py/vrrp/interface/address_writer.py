@@ -1,7 +1,7 @@
 """Add and remove the virtual and static addresses, and send their gratuitous ARP. `Writer` calls it.
 
 An address is identified by an `AddressKey`: the index of its link, its packed form and its prefix length.
-`table.keys` has all addresses of the host by that key. An address is *marked* if the kernel has stored
+`table.places` has all addresses of the host by that key. An address is *marked* if the kernel has stored
 VRRP's protocol number with it, and *claimed* if we have recorded that we may have added it (`wanted.Claims`).
 
 In one pass, `Writer` calls `take_missing`, `remove`, `add` and `announce`, and sometimes `retry_refused`.
@@ -204,8 +204,8 @@ class AddressWriter:
         """Send gratuitous ARP for the static addresses, and for those of the masters in `owners`.
 
         An address is announced if its instance has requested that, if it is new, if its link has come up, or
-        if the MAC address of its link has changed. `repeats` has the rounds by instance for all but the first
-        case.
+        if the MAC address of its link has changed. A request has its own number of rounds. In the other
+        cases, `repeats` has that number for each instance.
         """
         table = self._kernel.table
         macs = {link.ifindex: link.hardware_address for link in table.links.values() if is_up(link)}

@@ -87,6 +87,7 @@ class LinuxKernel:
         self._route_protocols: set[object] = set()
         self._on_route_deleted: Callable[[], None] = lambda: None
         self._add_requests: dict[AddressKey, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
+        # Whether the kernel stores a protocol number with an address, by which we recognize ours.
         self.has_marks = self._thread.marks
         is_refused = self._execute([PERMISSION_TEST]).get(0) == errno.EPERM
         self.blocker = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
@@ -200,6 +201,7 @@ class LinuxKernel:
         return await self._send(requests, on_result)
 
     async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
+        """Add each address and remove it at once. Return the errno of each that cannot be added."""
         errors = {}
         for key, wanted in addresses.items():
             failed = self._execute([self._add_request(key, wanted), _remove_request(_entry(key, wanted))])
@@ -211,6 +213,11 @@ class LinuxKernel:
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
     ) -> dict[AddressKey, int]:
+        """Remove addresses, and return the errno of each failure.
+
+        `promoting` are the indexes of the links that need `promote_secondaries` meanwhile.
+        """
+
         def on_result(key: AddressKey, error_number: int) -> None:
             if error_number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
                 self.table.drop_address(key)
@@ -315,6 +322,7 @@ def _remove_request(entry: AddressEntry) -> bytes:
 
 
 def _create_link(link: VirtualLink, base: int) -> int:
+    """Create a macvlan, or an ipvlan if `link` has no MAC address. Return the errno, or 0."""
     if link.hardware_address:
         options = {"macvlan_mode": link.mode, "address": link.hardware_address}
         return _change_link("add", ifname=link.name, link=base, group=link.group, kind=link.kind, **options)
@@ -338,6 +346,7 @@ def _change_routes(command: str, routes: Sequence[Route]) -> dict[Route, int]:
         try:
             arguments = _with_table_number(json.loads(route.arguments))
             with iproute("change a route") as channel:
+                # `route.command` says whether this is a rule, or else how the route is added.
                 if route.command == RULE:
                     channel.rule(command, **arguments)
                 else:
