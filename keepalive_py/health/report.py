@@ -80,12 +80,14 @@ class _VerdictHandler:
     def on_success(self, transition: Transition, verdict: Passed) -> None:
         change = transition.change
         event_fields = self._check_fields(Reason.RECOVERED)
+        # HTTP_GET gives a verdict for each URL: `part` is that URL, and `partial` means that more follow.
         if verdict.part and not transition.was_up:
             self.events.append(PartPassed(verdict=verdict, **event_fields))
-        if verdict.partial or not self.checker.up:  # more successes needed (`rise`)
+        if verdict.partial or not self.checker.up:  # more URLs, or more successes for `rise`, are needed
             return
         if verdict.weight != self.checker.requested_weight:
             self._apply_weight(verdict.weight)
+        # CONFIRMED is the first success of a check that has started as up.
         if change in (Change.CONFIRMED, Change.RECOVERED):
             recovered = change is Change.RECOVERED
             self.events.append(CheckPassed(verdict=verdict, recovered=recovered, **event_fields))
@@ -105,6 +107,7 @@ class _VerdictHandler:
             self.events.append(
                 AttemptFailed(verdict=verdict, attempt=transition.attempt, last=went_down, **event_fields)
             )
+        # NEVER_UP is the first failure of a check that has started as down (`alpha`).
         if went_down or change is Change.NEVER_UP:
             self.events.append(CheckFailed(verdict=verdict, first_run=not transition.had_run, **event_fields))
         if change is Change.NEVER_UP:

@@ -221,9 +221,12 @@ class Supervisor(WorkerProcess):
     # Messages.
 
     def _on_start(self) -> None:
+        # Messages name a function by its index, so an unusable one keeps its place as None.
         functions = tuple(None if function in self.errors else function for function in self.setup.functions)
         runs_as = self.setup.runs_as
         # No operator has asked for a restart or a retry, so a user's code then gets strict script security.
+        # `accepted` has the files that the last reload has imported; it is None for the first worker after
+        # it.
         is_unattended = self._started_at or self.setup.accepted is not None
         has_user_code = any(function is not None and not function.is_ours for function in functions)
         if is_unattended and has_user_code:

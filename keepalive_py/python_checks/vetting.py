@@ -69,7 +69,7 @@ def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
 def unattended(runs_as: RunsAs) -> RunsAs:
     """Return the account for a worker that starts without a reload: as root, it enforces script security.
 
-    `security.vet_unattended` has the reason.
+    No operator has asked for that start, so nothing may run as root that another user could have put there.
     """
     return replace(runs_as, is_strict=0 in (runs_as.uid, runs_as.gid))
 
@@ -125,6 +125,7 @@ class _Vetting:
             runs_as = self._find_account(check.user, function.is_ours)
             if check.fwmark and runs_as.uid != 0:
                 raise CannotRunAnywhere("only root may set fwmark: add `user root`")
+            # A user's function needs valid and safe code. Our own clients need only their optional libraries.
             if not function.is_ours:
                 if self._running is not None and (runs_as, function) not in self._running:
                     runs_as = unattended(runs_as)
@@ -153,7 +154,7 @@ class _Vetting:
         """
         user, group = user_and_group or (None, None)
         try:
-            runs_as = self._policy.account_of(Script((), "", user, group))
+            runs_as = self._policy.account_of(Script(argv=(), command="", user=user, group=group))
             if is_ours and user is None and (runs_as is None or runs_as.is_root):
                 user = UNPRIVILEGED_USER
                 runs_as = account(user) if os.geteuid() == 0 else daemon_account()

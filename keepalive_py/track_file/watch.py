@@ -49,7 +49,7 @@ class WatchedFile:
 
     def __init__(self, file: TrackFile) -> None:
         self.file = file
-        self.creation = Creation.DONE
+        self.creation = Creation.DONE  # what the next reading has to do for `init_file`
         self.value: int | None = None
         self.entries: frozenset[DirectoryEntry] = frozenset()
         # If the file is a mount point, its directory gets no events for it. This set then has an entry for
@@ -168,6 +168,8 @@ class Watch:
         watched.entries = reading.entries
         watched.mount_entries = reading.mount_entries
         self._directory_watches.update(reading.watches)
+        # A failed creation is logged once, and retried with each reading unless `apply` has asked for a new
+        # one.
         if reading.creation_error and creation is not Creation.RETRY:
             self._on_error(name, f"{path} {reading.creation_error}")
         if reading.creation_error and watched.creation is Creation.DONE:
@@ -275,6 +277,7 @@ class Watch:
 
 
 def _concerns(watched: WatchedFile, directories: set[str], name: str | None) -> bool:
+    """Tell whether the file's path depends on the entry `name` (None: any) of one of these directories."""
     return any(
         directory in directories and (name is None or name == entry) for directory, entry in watched.entries
     )

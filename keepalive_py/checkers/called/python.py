@@ -67,9 +67,9 @@ class PythonCheck(CalledCheck):
     SUMMARY: ClassVar[str] = "Call a Python function."
     EXAMPLE: ClassVar[str] = "call /etc/keepalived/checks.py:is_ready"
     GUIDE: ClassVar[str] = "[Checks in Python](python-checks.md)"
-    TESTS_UDP: ClassVar[bool] = True
-    PORTLESS: ClassVar[bool] = True
-    WITHOUT: ClassVar = ("tls", "tls_verify", "tls_ca", "sni_name")
+    TESTS_UDP: ClassVar[bool] = True  # `config lint` accepts it for a UDP service
+    PORTLESS: ClassVar[bool] = True  # it needs no port
+    WITHOUT: ClassVar = ("tls", "tls_verify", "tls_ca", "sni_name")  # inherited keywords that it lacks
 
     call: str = keyword(
         "call", Text(), default="", check=_function_name, on_missing=OnMissingValue.ERROR,

@@ -37,7 +37,7 @@ def begin(service: ServiceState, server: ServerState, now: float) -> bool:
     if not any(peer.is_usable for peer in peers):
         # The pool is empty. Members of a dynamic pool that follow soon get their full weight too.
         for peer in peers:
-            if peer.rs.source and not peer.alive:
+            if peer.rs.source and not peer.alive:  # `source` names its dynamic pool, such as one in DNS
                 peer.starts_full_until = now + max(MIN_BATCH_TIME, service.vs.slow_start / STEPS)
         return False
     if full_until is not None and now <= full_until:
@@ -48,7 +48,7 @@ def begin(service: ServiceState, server: ServerState, now: float) -> bool:
 
 
 def advance(service: ServiceState, server: ServerState, now: float) -> bool:
-    """Set the share that is due at `now`. Return whether it changed."""
+    """Set `server.share`, the percentage of its weight that is due at `now`. Return whether it changed."""
     if server.ramp_since is None:
         return False
     before = server.share
