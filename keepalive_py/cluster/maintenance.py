@@ -84,6 +84,7 @@ class MaintenanceLock:
         return _active(self._stored_outage)
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
+        """Take the keys that were read from etcd: all of them if `is_complete`, else only changed ones."""
         item = items.get(SINGLE_KEY)
         if item is not None or is_complete:
             self._stored_outage = self.read(item)
@@ -111,7 +112,7 @@ class MaintenanceLock:
 
         def choose(value: str | None) -> Change:
             if not force:
-                self.check_free(self.read(Item(value, 0)))
+                self.check_free(self.read(Item(value, revision=0)))
             return Change(encode(outage), outage.created_at)
 
         async with self._writing:
@@ -139,7 +140,7 @@ class MaintenanceLock:
         """End the outage of a node that will not return. Raises EtcdError."""
 
         def choose(value: str | None) -> Change | None:
-            outage = self.read(Item(value, 0))
+            outage = self.read(Item(value, revision=0))
             return Change(None) if outage is not None and outage.node == node else None
 
         async with self._writing:
@@ -161,7 +162,9 @@ class MaintenanceLock:
 
     async def _reconcile(self, mutation_log: MutationLog) -> None:
         async with self._writing:
-            await mutation_log.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
+            await mutation_log.change(
+                MAINTENANCE, lambda value: self._correction(self.read(Item(value, revision=0)))
+            )
 
     def _correction(self, present: Outage | None) -> Change | None:
         """Return the change that takes or releases the lock as this node's state requires, if any."""
@@ -172,6 +175,7 @@ class MaintenanceLock:
             return None
         if our_outage is not None and must_take(holder, is_out=True):
             return Change(encode(our_outage), our_outage.created_at)
+        # A change to None deletes the key.
         return Change(None) if must_release(self._node, holder, is_out=our_outage is not None) else None
 
     def _own_outage(self) -> Outage | None:

@@ -86,7 +86,9 @@ class BoundAddresses(Component):
             evidence = f"the dataplane is {self._dataplane}"
             remedy = "add the address with quorum_up, and delete it with quorum_down"
             self._condition.set(
-                [Problem("not_implemented", what, "", evidence, remedy)] if self._services_to_bind else []
+                [Problem("not_implemented", what, evidence=evidence, remedy=remedy)]
+                if self._services_to_bind
+                else []
             )
             return
         self._leave_to_vrrp(config)
@@ -94,7 +96,7 @@ class BoundAddresses(Component):
             await self._load_ownership()
             if not self._services_to_bind and not self._ownership.places:
                 return
-            self._placement = AddressPlacement(Rtnetlink(), self._ownership, {}, mark=MARK)
+            self._placement = AddressPlacement(Rtnetlink(), self._ownership, interfaces={}, mark=MARK)
             self._task = start_loop(self._reconcile_loop, self.name)
         await self._reconcile(self._desired_bindings())
 
@@ -150,6 +152,7 @@ class BoundAddresses(Component):
             if address in self._bound_addresses:
                 yield HeldAddress(address, AddressState.SERVING)
             else:
+                # The name None stands for the whole node.
                 is_drained = any(self._node.drains.of(name, now) for name in (None, address))
                 state = AddressState.DRAINED if is_drained else AddressState.UNFIT
                 yield HeldAddress(address, state, export=UNASKED)

@@ -77,6 +77,7 @@ class Totals:
         completed = Counter[ServerState]()
         sent = Counter[ServiceState]()
         time_slice = TimeSlice()
+        # The reading counts handshakes by destination. `of` gives the configured servers behind each.
         for target, count in reading.begun.items():
             await time_slice.checkpoint()
             for service, server in self._members.of(target):
@@ -100,6 +101,8 @@ class Totals:
         arrived_before, sent_before = self._baselines.setdefault(service, (total_arrived, total_sent))
         arrived = total_arrived - arrived_before
         sent = total_sent - sent_before
+        # Only a service that should send its clients to real servers can lose SYNs. It is `closed` if its
+        # access list cannot be installed.
         is_open = service.usable and not service.closed and service.reported_tier is not Tier.SORRY
         # A negative difference means that the kernel's counters were reset. It only sets a new baseline.
         needs_more_syns = is_open and 0 <= arrived < MIN_SYNS

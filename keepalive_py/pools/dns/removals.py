@@ -83,11 +83,12 @@ def limit_removals(
     kept = dict.fromkeys(name for name in unreplaced if name in before.expiries.kept)
     expiries, _leaving = settle(
         ExpiredServers(kept, dict(removed)),
-        dict.fromkeys(unreplaced, Health.PASSING if pool.checks else Health.UNCHECKED),
-        staying + len(unreplaced),
-        Limit(pool.max_removals, REMOVAL_WINDOW),
-        now,
+        health=dict.fromkeys(unreplaced, Health.PASSING if pool.checks else Health.UNCHECKED),
+        size=staying + len(unreplaced),
+        limit=Limit(pool.max_removals, REMOVAL_WINDOW),
+        now=now,
     )
+    # Forget the newcomers that were dropped and leave now.
     newcomers = {name: at for name, at in newcomers.items() if name not in joined_at or name in expiries.kept}
     return Removals(expiries, newcomers, tuple(vacancies))
 

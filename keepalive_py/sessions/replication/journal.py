@@ -1,9 +1,9 @@
 """The record of connections that have ended, whether this node saw the end or a member reported it. Pure.
 
-Connections are identified by the 5-tuple of the server's packets. An `EndTime` is the time
-at which they ended, and a *timestamp* is the time at which a connection began. A *member* is another node of
-the replication. The replicator adds reports, and the reconciler consults the journal before it creates or
-deletes a conntrack entry.
+Connections are identified by the 5-tuple of the server's packets. A *timestamp* is the time at which a
+connection began. An `EndTime` has two bounds: the connections with a timestamp up to `earliest` have ended,
+and had no packet after `latest`. A *member* is another node of the replication. The replicator adds reports,
+and the reconciler consults the journal before it creates or deletes a conntrack entry.
 """
 
 from __future__ import annotations
