@@ -35,7 +35,7 @@ def read_running(options: Options, control: str, digest: str) -> Reading:
     `options` name the daemon's files, and `digest` is the hash of the running text, from its status. If the
     files have that hash, they are used. Otherwise the daemon is asked for its copy.
     """
-    loaded, files = read_recorded(options, None, None)
+    loaded, files = read_recorded(options, capture=None, known=None)
     if files.digest == digest:
         return Reading(loaded)
     try:
@@ -44,8 +44,8 @@ def read_running(options: Options, control: str, digest: str) -> Reading:
         why = str(error).partition("\n")[0]
         return Reading(loaded, warning=f"the files may differ from what runs, which cannot be read: {why}")
     with contextlib.chdir(directory):
-        loaded, _ = read_recorded(options, running, None)
-    return Reading(loaded, _written(files) != _written(running))
+        loaded, _ = read_recorded(options, capture=running, known=None)
+    return Reading(loaded, files_differ=_written(files) != _written(running))
 
 
 def _fetch_snapshot(control: str) -> tuple[ConfigSnapshot, str]:

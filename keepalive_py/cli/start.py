@@ -55,7 +55,7 @@ EXIT_SOFTWARE = 70
 
 
 def start(options: Options, words: Sequence[str], starter: Starter | None = None) -> int:
-    """Read the configuration and run the daemon. `starter` is the result of `first_steps`."""
+    """Read the configuration and run the daemon. `words` are the command's arguments, for the log."""
     process.fill_standard_descriptors()
     # Log with default settings for now. `read_and_run` opens the logs again with the configured ones.
     if not open_logs(options, GlobalDefs()):
@@ -63,7 +63,7 @@ def start(options: Options, words: Sequence[str], starter: Starter | None = None
     try:
         return read_and_run(options, words, starter)
     finally:
-        forked.dismiss()
+        forked.dismiss()  # the process that was forked in advance for VRRP, if it was never used
         disk.flush()
         log_setup.OUTPUTS.close()
 

@@ -5,7 +5,10 @@ block may add the block's name or number: `vrrp_instance web`, `url 2`.
 
 An operation follows the path through the blocks that exist (`_descend`), and then returns splices that change
 the line, remove it, or insert it with the missing blocks around it. Keywords that keepalived does not know
-(extensions) go into the side file, so that keepalived can still read the main file.
+(extensions) go into the side file, keepalive_py.conf, so that keepalived can still read the main file.
+
+A splice replaces a range of a file's text. A `Scope` is one block, with the entries that open it in the
+`main` file and in the `side` file. Its `shared` entries are side blocks that extend another service too.
 """
 
 from __future__ import annotations
@@ -327,7 +330,7 @@ def _insert(
     Extensions go into the side file, so that keepalived can still read the main file.
     """
     if is_extension and scope.main and not layout.extensions_in_main:
-        if scope.parent is not None and not scope.side_head:
+        if scope.parent is not None and not scope.side_head:  # the side file cannot extend this block
             raise _extension_error(layout, scope.first, keyword.name)
         return scope.add_to_side(layout, lines)
     block = (scope.main or scope.side)[-1]

@@ -138,6 +138,7 @@ class UnitSwitch:
         else:
             _stop(self.old)
         if self._returns_to_keepalived:
+            # Remove the drop-ins and the environment file that the takeover wrote for our unit.
             for file in (START, SETTINGS, ENVIRONMENT):
                 _remove(file)
 
@@ -163,7 +164,7 @@ class UnitSwitch:
 
     def _directory_for_alias(self) -> Path:
         """Return ALIASES if systemd would find a link there, and LOCAL_UNITS otherwise."""
-        is_searched = str(ALIASES) in show("", "UnitPath").split()
+        is_searched = str(ALIASES) in show("", "UnitPath").split()  # a property of systemd itself
         is_hidden = (RUNTIME_UNITS / self.alias).exists()
         if not is_searched or is_hidden:
             return LOCAL_UNITS
