@@ -232,6 +232,7 @@ def _as_json(override: Override) -> Json:
 
 def parse_value(name: str, value: Json) -> Value:
     """Raises ValueError or TypeError."""
+    # `mutation_log` passes on an operator's deletion of the key as a value with this field.
     if DELETED_BY in value:
         return Value((), printable(str(value[DELETED_BY])))
     overrides = [parse_override(name, entry) for entry in (value, *_covered_in(name, value))]

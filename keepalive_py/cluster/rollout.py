@@ -83,7 +83,11 @@ class Rollout:
         self._compared_digests = ("", "")
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
-        """Apply a change of the key CONFIGURATION."""
+        """Apply a change of the key CONFIGURATION, which has the newest version.
+
+        In `items` that key is named SINGLE_KEY. `is_complete` is not about the version: it means that all of
+        etcd was read, so that a key which is not in `items` does not exist.
+        """
         if SINGLE_KEY in items or is_complete:
             self.newest = self.keys.read(SINGLE_KEY, items.get(SINGLE_KEY, ABSENT).value)
             self.local.newest = self.newest
@@ -311,7 +315,12 @@ class Rollout:
         log.event(f"Cluster: all nodes go back from version {failed.number} to {good.number}")
         reason = f"back to version {good.number}"
         draft = Version(
-            0, "the cluster", reason, round(time.time(), 3), self._node, digest=digest_of(content)
+            number=0,  # `next_version` assigns it
+            by="the cluster",
+            reason=reason,
+            created_at=round(time.time(), 3),
+            node=self._node,
+            digest=digest_of(content),
         )
         version = turns.as_rollback(
             turns.next_version(good, [failed.number, *self._running_numbers()], draft)

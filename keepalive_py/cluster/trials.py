@@ -113,6 +113,8 @@ class Trials:
         interrupted = local.trial
         log.info(f"Cluster: applying version {version.number} of {self._path}")
         version = replace(version, digest=digest_of(content))
+        # The reload's callbacks fill in the two empty fields: `_save_quorum` the services that had their
+        # quorum `before`, and `_install` the digest of the `previous` text.
         trial = Trial(version, before=(), previous="", generation=self._switch.generation())
         if interrupted is not None and interrupted.version.identity == version.identity:
             trial = replace(trial, before=interrupted.before, attempts=interrupted.attempts + 1)
