@@ -166,6 +166,7 @@ class DaemonRuntime:
             self.credentials, self.systemd, self.paths.reload_flag,
         )  # fmt: skip
         self.life_cycle = LifeCycle(self.reloader, self.reload_requested, self.create_trial)
+        # Load which files are on hold, and why a saved configuration runs in their place, if one does.
         await self.life_cycle.recall()
         if not self.starts_vrrp_only():
             self.assembly = await self.assemble()
@@ -194,6 +195,7 @@ class DaemonRuntime:
             main_process=self.process_settings.process,
         )
         vrrp = VrrpComponent(self.event_log, notifier, engine, vrrp_options, node)
+        # The node wakes its holders when an address is drained, or cannot be forwarded.
         node.holders.append(vrrp)
         return BasicParts(
             started_at=self.started_at,
@@ -273,9 +275,9 @@ class DaemonRuntime:
             except (KeepaliveError, OSError) as error:
                 raise KeepaliveError(f"cannot open the dataplane: {error}") from None
             self.assembly = assembly
-            running = self.components
+            already_started = self.components
             self.reloader.use(assembly.components, assembly.balancer, assembly.pools)
-            await assembly.start(running)
+            await assembly.start(running=already_started)
         return self.assembly
 
     async def ensure_assembly_for(self, config: Config) -> None:

@@ -200,7 +200,7 @@ class LoadBalancer:
         self.desired.configure(services, fwmarks)
         self.writer.configure(reconcile_of(config.extensions))
         self.engine.ssl_files = config.ssl
-        forget_contexts()
+        forget_contexts()  # of TLS, so that renewed certificates are read
 
     async def _log_activation(self, changed: Sequence[ServiceState], reason: Reason) -> None:
         if self.log_each_check:
@@ -276,6 +276,7 @@ class LoadBalancer:
         """
         changed = [self.services[index] for index in change.indexes]
         old_checkers = [checker for service in changed for checker in service.checkers()]
+        # The changed virtual servers, and those that share an IPVS service with one of them.
         related = [self.services[index] for index in self.desired.sharing_with(change.indexes)]
         event_driven: list[CheckerState] = []
         move = self._health_migrator(find_twins(related, change.after), event_driven, is_pool_change=True)
@@ -302,6 +303,7 @@ class LoadBalancer:
         """Return the callback for `move_services`, which carries health over to a part of the new
         configuration.
 
+        `twins` has the existing checks of virtual servers that are defined more than once.
         The callback appends the checks without a probe (`event_checks`) to the caller's list `event_driven`.
         """
 

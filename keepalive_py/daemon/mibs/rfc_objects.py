@@ -1,6 +1,7 @@
 """The VRRP MIBs of RFC 2787 (instances of version 2) and RFC 6527 (all instances). Pure.
 
-The keys of the tables are the numbers of the columns in these MIBs; `common` explains the form.
+A `Columns` table maps the number of a column in the MIB to its type, and to a function that reads its value
+from a row. Scalars are written as a table with the single row SCALAR.
 """
 
 from __future__ import annotations
@@ -145,8 +146,8 @@ def routers(state: State, up_since: Mapping[str, float], master_since: float, no
             # The hardware address is that of the instance's own virtual interface, if it has one.
             address = links.get(instance.status["own_interface"], base)["hardware_address"]
             since = up_since.get(instance.router.name)
-            times = (0.0, 0.0) if since is None else (max(since - master_since, 0.0), now - since)
-            yield Router(instance, base["ifindex"], bytes.fromhex(address.replace(":", "")), *times)
+            up_at, up_for = (0.0, 0.0) if since is None else (max(since - master_since, 0.0), now - since)
+            yield Router(instance, base["ifindex"], bytes.fromhex(address.replace(":", "")), up_at, up_for)
 
 
 def _addresses(entry: Oid, rows: Mapping[Oid, Router]) -> list[Column]:
@@ -156,6 +157,7 @@ def _addresses(entry: Oid, rows: Mapping[Oid, Router]) -> list[Column]:
     for index, row in rows.items():
         for address in row.instance.router.addresses:
             row_statuses[(*index, *address.packed)] = ACTIVE
+    # The only column is the RowStatus. Each row is that number itself, so `int` reads it.
     return table(entry, row_statuses, {2: (INTEGER, int)})
 
 

@@ -257,14 +257,18 @@ class Reloader:
         """Decide whether a configuration may run; the caller holds `lock`.
 
         The components' review runs users' code. So they are asked only if the configuration could run, at
-        least after a confirmation. Without `limits_removals`, `--max-removals` does not apply.
+        least after a confirmation.
+
+        - `holds` are the reasons against files that are on hold, as after a failed trial or a rollback.
+        - `shown` are the reasons of the last refusal. `is_confirmed` accepts only these, or all with None.
+        - Without `limits_removals`, `--max-removals` does not apply.
         """
         options = self.options if limits_removals else replace(self.options, max_removals=None)
         evaluate = partial(
             validate_reload, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown
         )
         validation = await asyncio.to_thread(evaluate, holds)
-        if loaded.config is None or validation.is_final:
+        if loaded.config is None or validation.is_final:  # refused even with a confirmation
             return validation
         reasons = await self._ask_components(loaded.config)
         return await asyncio.to_thread(evaluate, (*holds, *reasons)) if reasons else validation

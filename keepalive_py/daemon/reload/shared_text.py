@@ -75,14 +75,17 @@ class SharedText:
         replaced.
         """
         names = self.names_in(files, self._running)
-        edit = self._holds.written(files.capture).edit_since(self._holds.written(self._running.capture))
+        # A `capture` is the snapshot of what a load has read; `written` gives the source files behind it.
+        on_disk = self._holds.written(files.capture)
+        edited_paths = on_disk.edit_since(self._holds.written(self._running.capture))
         is_overwritten = self._is_overwritten_in(files)
-        has_other_edits = not names.issuperset(edit)
+        has_other_edits = not names.issuperset(edited_paths)
         if (self._gets_trial or not has_other_edits) and not is_overwritten:
             return files
         shared_only = self._load_shared_only(files.capture, names)
         if shared_only.config is not None and shared_only.capture.digest == files.capture.digest:
             return files
+        # An edit that has failed a trial or was rolled back must not return with this version.
         is_on_hold = any(hold.state in BLOCKING for hold in self._holds.on(files.capture))
         may_use_disk = not is_on_hold and not is_overwritten
         if may_use_disk and not self._would_be_accepted(shared_only) and self._would_be_accepted(files):
@@ -106,6 +109,7 @@ class SharedText:
     def _would_be_accepted(self, loaded: LoadedConfig) -> bool:
         """Return whether a reload to `loaded` would be accepted."""
         validation = validate_reload(self._options, self._running, loaded)
+        # A refusal that a confirmation could overrule is waived for a text that has run here before.
         return not validation.refusal or (not validation.is_final and self.has_run(loaded))
 
     def _reasons_against(self, before: LoadedConfig, after: LoadedConfig) -> set[Reason]:
@@ -151,6 +155,7 @@ class SharedText:
         running snapshot wins, except that a pattern also gains the shared file itself (`names`).
         """
         running = self._running.capture
+        # A snapshot's `problems` are the paths that could not be read, and `matches` the results of globs.
         disk_texts = {path: text for path, text in files.texts.items() if path not in running.problems}
         matches = dict(files.matches)
         for pattern, paths in running.matches.items():
