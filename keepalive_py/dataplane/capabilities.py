@@ -64,6 +64,7 @@ class Feature:
 
 
 def _services(config: Config, users: Iterable[VirtualServer]) -> Iterator[str]:
+    """Return the names of their services in the table. A virtual server with a group has several."""
     return (str(slot.service.key) for vs in users for slot in slots(vs, config))
 
 
@@ -87,6 +88,7 @@ def _has_sync_daemon(config: Config) -> bool:
 
 
 def _is_direct(vs: VirtualServer) -> bool:
+    """Return whether any of its servers uses DR or TUN."""
     return any(rs.forwarding not in OWN_PORT for rs in vs.real_servers)
 
 
@@ -119,6 +121,7 @@ def _tunes_linux(config: Config) -> bool:
     return bool(settings.expected_sessions or settings.keep_idle_connections or settings.nftables_ipvs)
 
 
+# Common values of `Feature.needs`. A forwarder that is not a key cannot have the feature at all.
 ANYWHERE: Final[dict[str, tuple[Facility, ...]]] = dict.fromkeys(TITLES, ())
 IN_LINUX: Final = dict.fromkeys((IPVS, NFTABLES, PATCHED), ())
 # The patched IPVS takes its packets before our rules and conntrack see them.
@@ -380,7 +383,8 @@ def _is_used(feature: Feature, config: Config) -> bool:
 def _is_reported_by_writer(feature: Feature) -> bool:
     """Return whether a lack of the feature makes the dataplane refuse the service.
 
-    The table writer reports such a refusal, so `prepare` need not ask the kernel for the feature.
+    The table writer reports such a refusal, so `prepare` need not ask the kernel for the feature. Access
+    lists are the exception, because their component reads `Capabilities.lack`.
     """
     return feature.harms_clients and not feature.kind and feature is not ACCESS_LISTS
 

@@ -55,7 +55,8 @@ class TableClaim(Component):
     async def review_reload(self, config: Config) -> list[Reason]:
         """Return the conflict that a reload would cause."""
         claim = await self._claim_of(config)
-        # Only what the reload adds to the running claim can cause a new conflict.
+        # Only what the reload adds to the running claim can cause a new conflict. `whole` is the reason
+        # for claiming the whole table, or "".
         added = Claim(claim.services - self._claim.services, "" if self._claim.whole else claim.whole)
         if not added:
             return []

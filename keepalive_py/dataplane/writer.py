@@ -301,6 +301,7 @@ class TableWriter:
         time_slice = TimeSlice()
         for part in self.desired(dirty):
             batch |= part
+            # nftables has a `min_batch`, because each transaction that adds a service validates all of them.
             if len(batch) >= getattr(self.dataplane, "min_batch", 1):
                 await self._sync_part(batch)
                 batch = {}
@@ -359,7 +360,7 @@ class TableWriter:
             self.read_timer.on_success()
 
     async def _write_health_changes(self) -> int:
-        """Write the changes of health that have come during a pass, and return the refused steps."""
+        """Write the changes of health that have come during a pass, and count the refused steps."""
         if self.read_requested or self.all_dirty:
             return 0
         refused_before = self.refused
@@ -422,6 +423,7 @@ class TableWriter:
             self.warn("IPVS: the table can be read again")
             self.error = ""
         self.drift.update(differences, repairing=repairing)
+        # If a reload finds the table as we wrote it, only the services that it has changed need writing.
         if is_reload and not self.all_dirty and not self.refused and not differences:
             await self._sync_dirty()
         elif is_routine:

@@ -61,6 +61,7 @@ def read_and_grow(memory_percent: int) -> tuple[Usage, str]:
 
 
 def scan_sample(classifier: Classifier, *, is_fine: bool = False) -> Scan:
+    """Estimate the counts of the whole table from a sample. `is_fine` raises the sample's minimum size."""
     entries, limit = sessions.conntrack_entries()
     min_size = FINE_SAMPLE_SIZE if is_fine else MIN_SAMPLE_SIZE
     size = min(max(min_size, entries // 100), MAX_SAMPLE_SIZE)
@@ -84,7 +85,8 @@ def read_addresses_of_patched_kernel() -> tuple[AddressUsage, ...]:
 
 
 def delete_entries(evictions: Sequence[Eviction], classifier: Classifier) -> dict[Eviction, Counter[Service]]:
-    """Delete the entries that the remedies cover, and return their numbers by remedy and service."""
+    """Delete the entries that the evictions cover, and return their numbers by eviction and service."""
+    # The evictions by the range of ports to which they are limited. Those under None apply to all ports.
     by_ports = defaultdict[PortRange | None, list[Eviction]](list)
     for eviction in evictions:
         by_ports[eviction.ports].append(eviction)

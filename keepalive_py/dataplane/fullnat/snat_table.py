@@ -37,7 +37,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 LocalStep = AddLocalAddress | DeleteLocalAddress
 Pools = dict[ServiceKey, tuple[Address, ...]]
 
-SOURCE: Final = "source"
+SOURCE: Final = "source"  # the name of the base chain
 MAPS: Final = {kind.name: kind for kind in KINDS.values()}
 # The kinds whose maps the table always has. The map for services with port 0 is added only with the first
 # such service.
@@ -155,7 +155,7 @@ class SnatTable(NamedTable):
         if not after.services:
             self.remove()
             return Contents()
-        self.apply(old if old.chains else None, new)
+        self.apply(old if old.chains else None, new)  # None replaces the whole table
         return after
 
     async def check(self, pools: Mapping[Family, tuple[Address, ...]]) -> None:
@@ -167,6 +167,11 @@ class SnatTable(NamedTable):
 
 
 def changed(before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]) -> PlannedChange:
+    """Plan the change that gives the services in `desired` these addresses.
+
+    What is only in the old objects will be deleted, and what is only in the new ones added. So an empty
+    `Chain` is enough to stand for an old pool. An element of a map is (chain to jump to, comment).
+    """
     kinds = before.kinds.union(DEFAULT_KINDS, (kind_of(key) for key in desired if desired[key]))
     after = Contents(kinds, dict(before.services), dict(before.snat_pools))
     old = _base_objects(before.kinds) if before.kinds else Objects()
