@@ -25,6 +25,8 @@ CLOSED_TIME: Final = 62  # s
 USUAL_TIME_WAIT: Final = 120  # s, the default of conntrack
 PORTS_WARNING_RATIO: Final = 0.8  # of the ports for one real server
 
+_Destination = tuple[int, bytes, int]  # protocol, packed address and port of a real server or a service
+
 
 @dataclass(frozen=True, slots=True)
 class AddressUsage:
@@ -64,8 +66,9 @@ def may_be_crowded(services: Services, ports: int = AVAILABLE_PORTS) -> bool:
 
 def address_usage(sessions: Iterable[Session], ports: int = AVAILABLE_PORTS) -> list[AddressUsage]:
     """Return the use of every local address that has sessions, the fullest first."""
-    servers: dict[bytes, dict[tuple[int, bytes, int], int]] = defaultdict(lambda: defaultdict(int))
-    services: dict[bytes, set[tuple[int, bytes, int]]] = defaultdict(set)
+    # Both are by local address: the number of sessions to each real server, and the services that use it.
+    servers: dict[bytes, dict[_Destination, int]] = defaultdict(lambda: defaultdict(int))
+    services: dict[bytes, set[_Destination]] = defaultdict(set)
     for session in sessions:
         if session.local:
             servers[session.local][session.protocol, session.server, session.server_port] += 1
@@ -74,9 +77,7 @@ def address_usage(sessions: Iterable[Session], ports: int = AVAILABLE_PORTS) -> 
     return sorted(usages, key=lambda usage: (-usage.busiest_sessions, usage.address.packed))
 
 
-def _usage(
-    local: bytes, counts: dict[tuple[int, bytes, int], int], services: int, ports: int
-) -> AddressUsage:
+def _usage(local: bytes, counts: dict[_Destination, int], services: int, ports: int) -> AddressUsage:
     (protocol, server, port), most = max(counts.items(), key=lambda pair: pair[1])
     busiest = f"{Protocol(protocol).name} {show_end(server, port)}"
     return AddressUsage(ip_address(local), services, sum(counts.values()), busiest, most, ports)

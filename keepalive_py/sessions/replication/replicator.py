@@ -171,6 +171,7 @@ class Replicator:
         reported = list(self._table.read_noted(ENDED))
         since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
         missed = [(five_tuple, at) for five_tuple, at in reported if at > since]
+        # RESETS has the clients' resets, and the ends that came while there was no heartbeat.
         missed += self._table.read_noted(RESETS)
         for five_tuple, at in missed:
             self._journal.note([five_tuple], EndTime.after(at, at))
@@ -329,8 +330,10 @@ class Replicator:
         self, events: Events, end: EndTime, opened: set[FiveTuple], reopened: list[FiveTuple]
     ) -> None:
         """Tell the members which connections have ended or were lost in a batch of events."""
+        # `drop` cancels the copying, and returns only the connections that a member may have already.
         closed = self._pending.drop(events.closed)
         abandoned = self._pending.drop(events.abandoned)
+        # Only the server's close is certain. Anybody can send a reset, and a UDP flow may have moved.
         reports = [
             EndReport(closed, end, is_certain=True, seen_here=True),
             EndReport(abandoned, end, seen_here=True),

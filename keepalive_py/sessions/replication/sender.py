@@ -62,6 +62,7 @@ class Sender:
             body = b"".join(records)
             protocol = body[PROTOCOL_BYTE]
             timestamps = list(map(connections.__getitem__, records))
+            # The SYN proxy's sequence offsets, which have to arrive before their connections.
             offsets = encode_offsets(self._table, self._settings, address_size, body)
             for peer in self._connected_peers(has_timestamps=True):
                 if keeps_copies(protocol, is_buddy=peer is self.buddy):
@@ -81,6 +82,7 @@ class Sender:
                     )
             for peer in self._connected_peers(has_timestamps=False):
                 keeps = keeps_copies(protocol, is_buddy=peer is self.buddy)
+                # Only a release that answers HELLO with WELCOME knows OPENED.
                 kind = Kind.OPENED if are_new and keeps and peer.has_welcomed else Kind.COPY
                 if are_new and kind is Kind.COPY:  # only OPENED replaces entries, so end them explicitly
                     peer.send(encode_records(Kind.ENDED, extract_client_tuples(records)))

@@ -67,6 +67,7 @@ class ReplicationServer:
         on_compared: Callable[[str], None],
     ) -> None:
         self._settings = settings
+        # A digest of the services that need the same real servers on all nodes.
         self._pools = settings.pools
         # By the Condition with which each connection reports that the pools differ.
         self._hellos: dict[Condition, _Hello] = {}
@@ -200,16 +201,16 @@ class ReplicationServer:
             )
             self._counters["received"] += created
             return encode_records(Kind.REFUSED, extract_server_tuples(refused))
-        if kind == Kind.OFFSETS:
+        if kind == Kind.OFFSETS:  # TCP sequence offsets for the connections of the next message
             self._reconciler.table.expect_offsets(address_size, body)
-        elif kind == Kind.HELD:
+        elif kind == Kind.HELD:  # the member's connections, to compare but not to keep
             self._reconciler.compare(address_size, decode_with_timestamps(address_size, body, timestamps))
-        elif kind == Kind.OVER:
+        elif kind == Kind.OVER:  # connections that have ended
             *times, is_certain = END.unpack_from(body)
             self._reconciler.journal.add(
                 EndReport(decode_tuples(address_size, body[END.size :]), EndTime(*times), is_certain)
             )
-        elif kind == Kind.LOST:
+        elif kind == Kind.LOST:  # entries that the member's kernel has dropped, to be copied again
             self._reconciler.renew(address_size, body)
         elif kind in earlier_releases.REPORTS:
             self._reconciler.delete_ended(earlier_releases.decode_report(kind, address_size, body, now))

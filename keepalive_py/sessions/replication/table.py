@@ -130,11 +130,11 @@ class ConnectionTable:
         """Return what happened to the connections to these addresses, and whether events were lost. Other
         tasks run in between."""
         opened: list[Record] = []
-        closed: list[FiveTuple] = []
-        abandoned: list[FiveTuple] = []
-        lost: list[FiveTuple] = []
-        deleted: list[FiveTuple] = []
-        expired: list[tuple[int, list[FiveTuple]]] = []
+        closed: list[FiveTuple] = []  # by the server
+        abandoned: list[FiveTuple] = []  # reset by the client, or UDP flows that are gone
+        lost: list[FiveTuple] = []  # dropped by the kernel while they were open
+        deleted: list[FiveTuple] = []  # removed by a program while they were open
+        expired: list[tuple[int, list[FiveTuple]]] = []  # while closing; each group with its timeout
         removed_by_state = {
             0: abandoned,
             ESTABLISHED: lost,
