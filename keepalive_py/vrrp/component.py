@@ -113,6 +113,7 @@ class VrrpComponent(Component):
         self._settings = VrrpSettings()
         self._worker: Supervisor | None = None  # None while the configuration needs no VRRP process
         self._launcher = engine.launcher
+        # The notify scripts that the VRRP process runs itself while this process does not answer.
         self._scripts = messages.SpareScripts()
         self._status_fresh_until = 0.0  # until then `refresh` requests no new status
         self._has_status = asyncio.Event()
@@ -147,6 +148,7 @@ class VrrpComponent(Component):
         return self._worker is not None
 
     async def prepare(self, config: Config) -> None:
+        # Tracked virtual servers keep their last results during the reload, until `configure`.
         self._trackers.freeze_services()
 
     async def review_reload(self, config: Config) -> list[Reason]:
@@ -267,6 +269,7 @@ class VrrpComponent(Component):
             return None
         finally:
             self._dump_requests.remove(answer)
+        # `withheld` are failures of scripts that the VRRP process is not told while a takeover can roll back.
         values = self._trackers.values | self._trackers.withheld
         return State(config, self._settings, dump, values, self._trackers.running_scripts())
 
@@ -438,6 +441,9 @@ class VrrpComponent(Component):
 
         If it replaces one that has crashed, the addresses are still on the host, and `masters` lets their
         instances continue as masters.
+
+        Both arguments are file descriptors: `predecessor` is the socket to the previous VRRP process in an
+        upgrade, and `alarm` is the watchdog timer.
         """
         yield messages.Configure(
             self._settings,

@@ -62,7 +62,7 @@ class Writer:
         # The layout whose netlink requests the kernel has prepared.
         self._prepared_layout: Layout | None = None
         self._links_are_stale = True  # the next pass has to compare the links
-        self._link_errors: dict[str, int] = {}
+        self._link_errors: dict[str, int] = {}  # errno by the name of the link
         self._written_filters = Filters()  # as they were written last
         self._filters_are_stale = True  # the next pass has to write the filters even if they are unchanged
         self._registry = registry.current()
@@ -147,6 +147,7 @@ class Writer:
             self._prepared_layout = layout
             await self.kernel.prepare(layout.everything.addresses)
         if self.claims != layout.claims:
+            # Beyond the layout, keep claiming what may still be on the host because its removal has failed.
             addresses = (self.claims.addresses & layout.claims.addresses) | self.addresses.unremovable
             links = layout.claims.links.union(self._link_errors)
             routes = layout.claims.routes.union(self.routes.possible)
@@ -209,6 +210,7 @@ class Writer:
             )
         self._link_errors = errors
         await self.kernel.refresh()
+        # Forget the addresses that went with our own changes of links, or they would be reported as lost.
         self.addresses.take_missing()
 
     async def _change_links(self, changes: LinkChanges) -> dict[str, int]:
@@ -242,6 +244,7 @@ class Writer:
                 f"There is no interface {name}: its addresses and routes are set when it appears",
                 interface=name,
             )
+        # A previous process may have left the newly claimed routes. Have them removed unless they are wanted.
         self.routes.sweep(layout.claims.routes - self.claims.routes)
         self.layout = layout
         self._layout_inputs = inputs
@@ -251,7 +254,7 @@ class Writer:
 
     def _foreign_addresses(self, layout: Layout) -> set[AddressKey]:
         """Return the configured addresses that another program has set, except for the virtual ones."""
-        entries = self.kernel.table.places
+        entries = self.kernel.table.places  # the addresses of all links
         present = layout.claims.addresses & entries.keys()
         unmarked = {key for key in present if entries[key].proto != VRRP_MARK.proto}
         return {key for key in unmarked if not layout.is_virtual(key, entries[key])}
@@ -277,7 +280,7 @@ class Writer:
             for name, resources in layout.resources.items()
             if resources.addresses or resources.routes
         }
-        for (name, *_), link in self.plan.by_attachment.items():
+        for (name, _base, _family), link in self.plan.by_attachment.items():
             if error_number := self._link_errors.get(link.name):
                 faults[name] = f"cannot set up the interface {link.name}: {os.strerror(error_number)}"
         return {name: text for name, text in faults.items() if text}
