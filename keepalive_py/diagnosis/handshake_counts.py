@@ -52,6 +52,8 @@ class HandshakeCounter:
             # The connection is neither new nor still waiting, so it has been reported or is too old.
             if since is None:
                 continue
+            # UNPROVEN is HALF_OPEN plus CLOSE and NONE. Those two give no result: a reset, for example, may
+            # have come before or after the end of the handshake.
             if session.state not in UNPROVEN:
                 results.append((session, Result.COMPLETED))
             elif session.state in HALF_OPEN and now - since < STUCK_TIME:

@@ -1,4 +1,4 @@
-"""Start and stop virtual servers. Pure."""
+"""Create the health state of new virtual servers, and the events of their start and removal. Pure."""
 
 from __future__ import annotations
 
@@ -177,6 +177,7 @@ def remove(service: ServiceState, now: float) -> list[Event]:
 
 def withdraw(service: ServiceState, server: ServerState, now: float) -> list[Event]:
     """Return the event of a reload that removes the server from the pool, if it is in the pool."""
+    # The weight by health alone, whatever an operator has set. It is None for a server outside the table.
     _, weight = before_override(service, server, service.reported_tier)
     if weight is None:
         return []

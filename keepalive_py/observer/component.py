@@ -58,7 +58,8 @@ class Observer(Component):
     """Keeps the rules that observe clients, runs the detector, and reports its problems.
 
     `denied` returns the packets that access lists have dropped, and `is_dropping` whether a limit drops
-    clients of a service. `create_source` is called again when the `capabilities` ask for another kind."""
+    clients of a service. `create_source` returns the access to the kernel's counters. It is called again
+    when the rules that count handshakes become possible or impossible on this host (`_has_rules`)."""
 
     name = "observer"
 
@@ -85,6 +86,7 @@ class Observer(Component):
         # The configuration of each observed service at the time when the current `Members` were built.
         self._indexed_configs: dict[ServiceState, VirtualServer] = {}
         self.totals = Totals(self._config, Members())
+        # The released servers as the rules name them: way of forwarding, and packed address (and port).
         self._released: set[tuple[Way, bytes]] = set()
         # The servers from which `_released` was computed. None forces `_update_rules` to compute it again.
         self._alone: set[ServerState] | None = None

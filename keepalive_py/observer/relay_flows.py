@@ -1,5 +1,7 @@
 """The connections of the relay, and the changes to their packets. Pure.
 
+The relay lets a check reach a server at the virtual address, as the packets of clients do.
+
 A check connects to a DR or TUN server's own address. `on_the_wire` gives its packets the virtual address as
 their destination, and `Flows.restore` gives the answers the server's address as their source again.
 """
@@ -67,7 +69,7 @@ class Route:
     server: bytes
     path: ServicePath
     where: str = ""
-    was_announced: bool = False
+    was_announced: bool = False  # the check has told the relay the port of a connection
     sent_at: float = -math.inf  # when a packet last left for the virtual address
     has_missed: bool = False  # no packet of the check's last run has passed the relay
 

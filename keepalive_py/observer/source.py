@@ -42,7 +42,8 @@ class Source(Protocol):
         """Observe these servers. The observer calls this first, and repeats it every second.
 
         For services with `redispatch`, drop the refusals of the servers that are not `released`, so that
-        their clients try again.
+        their clients try again. `released` names a server as the rules do: by its way of forwarding, and its
+        packed address, with the port if that is fixed.
         """
 
     async def waiting(self) -> Mapping[Target, float]:

@@ -1,8 +1,9 @@
 """The scheduler of health checks: starts the jobs that are due and reports their verdicts.
 
-A *probe* is one run of a health check; `jobs` explains *job* and *subscription*. A *cycle* starts some due
-jobs and handles all pending events. A *round* is one call from the event loop. It works on a cycle for at
-most ROUND_TIME, and the next round continues an unfinished cycle.
+A *probe* is one run of a health check. A *subscription* is one configured check of one real server, and a
+*job* runs the probes for all identical subscriptions. A *cycle* starts some due jobs and handles all pending
+events. A *round* is one call from the event loop. It works on a cycle for at most ROUND_TIME, and the next
+round continues an unfinished cycle.
 
 The life of a job:
 
@@ -83,7 +84,7 @@ class ErrorReporter:
 
 
 class Engine:
-    """Runs the checks. The docstring of the package has the contract.
+    """Runs the checks. Call `attach`, then `add` for each check; the package's docstring has the details.
 
     - `ring`: the io_uring that opens TCP connections. With None, epoll is used for everything.
     - `ssl_files`: the default client certificate, for TLS checks that configure none.
@@ -157,6 +158,7 @@ class Engine:
     def add(self, check: CheckConfig, report: Report, *, first_in: float, owner: str = "") -> Subscription:
         """Run `check`, for the first time in `first_in` seconds. Raises KeyError for an unknown kind.
 
+        `report(verdict, started, ended)` gets each verdict, and returns the seconds until the next run.
         `owner` names the service against whose limit of child processes the check counts."""
         checker = self._registry[check.KIND]
         if checker.probe is None:
@@ -223,6 +225,7 @@ class Engine:
         if job is None or subscription.suspended:
             return
         # A shared job may be running for another subscription only. Then this subscription is not yet due.
+        # `due_after_failure` is the latest time for the following run, should the next verdict be a failure.
         if job.running and subscription.due <= now:
             subscription.due_after_failure = now
         elif has_failed:

@@ -54,10 +54,11 @@ class ExchangeRun:
         self._socket: SocketType | None = None
         self._chain = 0  # the ring's number for the pending operations; 0: none are pending
         self.successor: ProbeRun | None = None
-        self.slot = NOT_SCHEDULED
+        self.slot = NOT_SCHEDULED  # its position in the timer wheel
 
     def begin(self, now: float) -> None:
         if self._kind == socket.SOCK_STREAM:
+            # Note conntrack's drop counters, to tell later whether this host has caused a timeout.
             OWN_DROPS.before_connect()
         try:
             sock = self._socket = open_probe_socket(self._family, self._kind, self._source)
