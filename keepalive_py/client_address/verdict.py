@@ -61,7 +61,10 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """One test connection. `seen` is None if it failed with `error`."""
+    """One test connection. `seen` is None if it failed with `error`.
+
+    `layout` names the format of the option, such as "toa4", and `sent` is the client address in it.
+    """
 
     layout: str
     listener: Listener

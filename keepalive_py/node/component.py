@@ -38,6 +38,8 @@ class Node(Component):
         self.on_change: Callable[[], None] = lambda: None
 
     async def prepare(self, config: Config) -> None:
+        # Drains are also read from the announcer's own state directory, and saved there if the daemon has
+        # none.
         blocks = cast("tuple[BgpAnnouncer, ...]", config.extensions.get("bgp_announcer", ()))
         await self.drains.load(blocks[0].state_directory if blocks else "")
 
@@ -64,7 +66,7 @@ class Node(Component):
 
     def states(self) -> dict[Address, AddressState]:
         """Return the state of each address. If holders differ, the state with most traffic counts."""
-        order = list(AddressState)
+        order = list(AddressState)  # from most traffic to least
         states: dict[Address, AddressState] = {}
         for vip in self.addresses():
             states[vip.address] = min(vip.state, states.get(vip.address, vip.state), key=order.index)

@@ -52,7 +52,7 @@ class LogLine:
     level: str
     text: str
     body: str
-    sender: tuple[str, int] | None = None  # see `identity.SENDER`
+    sender: tuple[str, int] | None = None  # title and pid of the VRRP process, for its lines
 
 
 class LogHandler(Protocol):
@@ -170,6 +170,7 @@ class FileWriter:
                 self._backlog.append(data)
             else:
                 self._lost += 1
+        # With `key`, at most one job waits for this writer. `lingers` keeps the thread for the next line.
         job = disk.start(self.path, self._write_backlog, key=self, lingers=True)
         if threading.current_thread() is not threading.main_thread():
             return

@@ -49,7 +49,7 @@ class Backend:
     - `is_kit_default`: the kit has created the server, so it speaks neither TLS nor the PROXY protocol.
     - `derived_answers`: the answers that the kit derived from the checks; None if the test has chosen the
       content.
-    - `protocol`: set only for a `DescribedServer`.
+    - `protocol`: set only for a `DescribedServer`. It then counts as the kind, in place of `server.kind`.
     - `authority`: the file that verifies a described server's certificate, if the kit has created that.
     """
 
@@ -325,7 +325,7 @@ def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
     """Give a default backend the answers that pass a check, unless the test has set others."""
     if backend.derived_answers is None or backend.has_custom_pages:
         return
-    answers = backend.server.answers
+    answers = backend.server.answers  # by path; "" has the default answer
     if isinstance(check, HttpCheckConfig):
         for url in check.urls:
             status = answers.get(url.path, answers[""]).status

@@ -52,11 +52,12 @@ class PeerLine(Kind):
                         f"`{words[index]}` is not an option of a peer",
                         expected=self.name,
                         word=index,
+                        # A comment in another language's syntax drops no setting that the author wanted.
                         loses=not is_foreign_comment(words[index]),
                     )
                 number = Integer(0, 255).read(words[index + 1], index + 1)
             except BadValue as bad:
-                bad.used = peer
+                bad.used = peer  # the substitute
                 raise
             peer = (
                 replace(peer, min_ttl=number) if words[index] == "min_ttl" else replace(peer, max_ttl=number)
