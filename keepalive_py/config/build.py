@@ -429,6 +429,7 @@ def _extend_virtual_servers(side: Draft, servers: list[Draft]) -> None:
     - Any other keyword is an error.
     """
     extension_fields = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
+    # `written` has the position of each field that a line has set. `members` are the real servers to extend.
     members = _by_endpoint(servers) if "real_servers" in side.written else {}
     for name in side.written:
         if name in ("backup_servers", "dns_pools"):
@@ -522,6 +523,7 @@ def _build_config(top: Draft, files: tuple[str, ...], loader: _Loader) -> Config
     values = top.values
     global_defs = _build_global_defs(top)
     context = _build_context(values, global_defs)
+    # If several blocks describe one service, a real server that they share gets the checks of them all.
     values["virtual_servers"] = with_joint_checks(_build_virtual_servers(top, loader, context))
     values["global_defs"] = global_defs
     values["empty_services"] = context.empty_services

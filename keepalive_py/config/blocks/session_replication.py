@@ -32,7 +32,7 @@ __all__ = ["LOCAL_INTERFACE", "SessionReplication", "session_replication_of"]
 PORT: Final = 4784
 # The routes to the local addresses (FULLNAT) lead to this interface. It is up while this node can take the
 # answers of real servers.
-LOCAL_INTERFACE: Final = "kalocal"  # is up while this node can take the answers of real servers
+LOCAL_INTERFACE: Final = "kalocal"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -42,6 +42,7 @@ class WeightLine(Kind):
         if text is None:
             raise MissingValue(line.keyword, "a weight")
         option = line.text(2)
+        # A BadValue can carry a substitute (`used`) for the invalid number. Make that a pair too.
         with used_as(lambda weight: (weight, option == "reverse")):
             weight = Integer(-self.limit, self.limit, lenient=True).read(text)
         if option not in (None, "reverse"):

@@ -41,6 +41,7 @@ def sets_flag(flag: SchedulerFlag, scheduler: str = "") -> Check:
         if scheduler and known not in HASHING:
             raise BadValue(f"needs `lb_algo {scheduler}` above it", word=0, code="order")
         if scheduler and known != scheduler:
+            # `word=0` points at the keyword. Without an exit class, this is only a warning.
             raise BadValue(f"does nothing with lb_algo {known}", word=0, code="order", exit_class=None)
         draft.values["scheduler_flags"] = draft.values.get("scheduler_flags", SchedulerFlag.NONE) | flag
         return value
@@ -71,5 +72,11 @@ FLAG_KEYWORDS: Final = (
     flag("sh-port", SchedulerFlag.SCHED2, "sh: include the source port in the hash.", "sh"),
     flag("mh-fallback", SchedulerFlag.SCHED1, "mh: use another server if the hashed one is down.", "mh"),
     flag("mh-port", SchedulerFlag.SCHED2, "mh: include the source port in the hash.", "mh"),
-    flag("hashed", SchedulerFlag.NONE, "Obsolete.", "sh", "sh always hashes; keepalived does nothing either"),
+    flag(
+        "hashed",
+        SchedulerFlag.NONE,
+        "Obsolete.",
+        scheduler="sh",
+        no_effect_reason="sh always hashes; keepalived does nothing either",
+    ),
 )

@@ -175,7 +175,7 @@ def _virtual_server_block(service: VirtualServer, config: Config) -> list[str]:
         "protocol": service.protocol if by_mark else ALWAYS_WRITE,
         "scheduler": ALWAYS_WRITE,
         "forwarding": ALWAYS_WRITE,
-        "smtp_alert": _default_smtp_alert(config.global_defs, False),
+        "smtp_alert": _default_smtp_alert(config.global_defs, otherwise=False),
         # `quorum 0` is not a valid line. That value results from weights that are all 0, and will do so
         # again.
         "quorum": 1 if service.quorum else 0,
@@ -201,7 +201,7 @@ def _real_server_block(server: RealServer, service: VirtualServer, defs: GlobalD
     same_method = (server.forwarding, server.tunnel) == (service.forwarding, service.tunnel)
     implied_values = {name: getattr(service, name) for name in INHERITED if hasattr(service, name)}
     implied_values["forwarding"] = server.forwarding if same_method else ALWAYS_WRITE
-    implied_values["smtp_alert"] = _default_smtp_alert(defs, True)
+    implied_values["smtp_alert"] = _default_smtp_alert(defs, otherwise=True)
     lines = list(_setting_lines(server, implied_values))
     outer = (
         _inherited_by_checks(server),

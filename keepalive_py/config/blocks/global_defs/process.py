@@ -77,7 +77,7 @@ class ProcessSettings:
     )
     max_auto_priority: int = keyword(
         "max_auto_priority",
-        OptionalNumber(-1, 99, 99),
+        OptionalNumber(low=-1, high=99, default=99),
         default=0,
         doc="Raise the realtime priority up to this value while the event loop is late; 0 disables it.",
     )

@@ -113,7 +113,7 @@ class TrackScript:
 
     @classmethod
     def on_open(cls, draft: Draft) -> None:
-        draft.context = CheckContext(LOCALHOST, {}, {})
+        draft.context = CheckContext(server=LOCALHOST, track_files={}, bfd_instances={})
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
