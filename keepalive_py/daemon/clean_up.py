@@ -160,13 +160,14 @@ def _return_adopted(placement: AddressPlacement[str], record: address_ownership.
 async def _clean_services(state: StateDirectory) -> AsyncIterator[str]:
     """Remove our services and nftables tables. If a service cannot be removed, the tables stay, so that it
     keeps its access lists."""
-    has_nftables = nft_inventory.generation(None) is not None
+    has_nftables = nft_inventory.generation(namespace=None) is not None
     if _has_ipvs():
         async for line in _clean_ipvs_services(state, has_nftables=has_nftables):
             yield line
     if has_nftables:
-        signed = nft_inventory.signed(VRRP_CHAINS | GROUPS_CHAINS, None)
-        tables = sorted((*nft_inventory.named(None), *signed))
+        # The tables of VRRP and of groups have configurable names, so they are recognized by their content.
+        signed = nft_inventory.signed(VRRP_CHAINS | GROUPS_CHAINS, namespace=None)
+        tables = sorted((*nft_inventory.named(namespace=None), *signed))
         nft_inventory.remove(tables, None)
         for nft_table in tables:
             yield f"removed the nftables table {nft_table}"
@@ -179,6 +180,7 @@ async def _clean_ipvs_services(state: StateDirectory, *, has_nftables: bool) -> 
     async with _open_dataplane(IPVS) as ipvs:
         table = await ipvs.read()
         guarded = guarded_services(None) if has_nftables else ()
+        # A service is ours if the state directory, our nftables rules or our access lists name it.
         ours = table.keys() & {*owned_before(state), *ipvs.services_in_rules(), *guarded}
         refusals = await ipvs.apply([DeleteService(key) for key in ours])
         if refusals:

@@ -7,7 +7,7 @@ start, reload or registration     -> `start`, `fill` -> `PoolMembership.review` 
 
 A `PoolMembership` has the servers of one virtual server, with a `Listing` of the members of each `dns_pool`.
 A `Follower` polls one DNS query. A server that its source has dropped is a `Leaver`: it may be retained until
-enough listed servers are up, and is then drained.
+enough listed servers are up, and is then drained. A *review* decides which servers a membership has now.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class LivePools(Component):
         if self._memberships.by_key or cluster_of(running.written.extensions):
             self._saved = await asyncio.to_thread(read_memberships, self._state)
             await self._restore(running.written)
-        await self._review(list(self._memberships.by_key), {})
+        await self._review(list(self._memberships.by_key), counters={})
         running.replace(loaded, self._memberships.effective())
 
     async def _restore(self, written: Config) -> None:
@@ -180,7 +180,7 @@ class LivePools(Component):
 
         The caller holds the lock of the reloader.
         """
-        await self._review(self._configure_memberships(loaded, is_reload=is_reload), {})
+        await self._review(self._configure_memberships(loaded, is_reload=is_reload), counters={})
         return self._memberships.effective()
 
     def _configure_memberships(self, loaded: LoadedConfig, *, is_reload: bool) -> list[str]:
@@ -365,7 +365,12 @@ class LivePools(Component):
         failures = failures_of(service, now - self._clock_offset)
         connections = self._count_connections(service, counters) if counters else {}
         return Observations(
-            now, service, connections, self._drains_in_lockstep(membership), failures, is_pending
+            now,
+            service,
+            connections,
+            is_shared=self._drains_in_lockstep(membership),
+            failures=failures,
+            is_answer_pending=is_pending,
         )
 
     def _remove_finished(

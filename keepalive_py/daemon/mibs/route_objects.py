@@ -1,7 +1,8 @@
 """The tables of routes, next hops and rules in keepalived's MIB. Pure.
 
-The keys of ROUTES, HOPS and RULES are the numbers of the columns in KEEPALIVED-MIB; `common` explains the
-form. The private functions build the readers of these columns.
+The keys of ROUTES, HOPS and RULES are the numbers of the columns in KEEPALIVED-MIB. Each value has the
+column's SNMP type, and a function that reads its content from a `Row`, or returns None if the row has none.
+The private functions build these readers.
 """
 
 from __future__ import annotations
@@ -133,6 +134,7 @@ def _route_type(row: Row) -> Content:
 
 
 ROUTES: Final[Columns[Row]] = {
+    # The address type: IPv4 is 1 and IPv6 is 2, as are SNMP's true and false.
     2: (INTEGER, lambda row: truth(row.item.family is Family.INET)),
     3: (STRING, _destination),
     4: (GAUGE, lambda row: 0 if row.item.destination is None else row.item.destination.network.prefixlen),

@@ -1,7 +1,9 @@
 """Overrides of operators: kept over a restart, ended when they expire, and logged.
 
-They are in `overrides.json` of the state directory. Without a state directory they end with this process, and
-the control API says so.
+An override drains or disables a real server, or sets its weight, without an edit of the configuration.
+
+Overrides are in `overrides.json` of the state directory. Without a state directory they end with this
+process, and the control API says so.
 """
 
 from __future__ import annotations
@@ -142,7 +144,7 @@ class OverrideStore(Component):
     async def put(self, *overrides: Override) -> bool:
         """Apply these overrides. Returns whether they are saved for a restart."""
         after = self.overrides.after(overrides)
-        return await self.change({override.key: after.all_of(override.key) for override in overrides}, "")
+        return await self.change({override.key: after.all_of(override.key) for override in overrides}, by="")
 
     async def delete(self, overrides: Sequence[Override], by: str) -> None:
         wanted = {

@@ -50,7 +50,7 @@ def choose_at_start(
     accepted = history.last_accepted(is_held=bool(recorded_holds)) if recorded_holds or is_strict else None
     if accepted is None or accepted.digest == files.capture.digest:
         return files
-    fallback = load_generation(options, history.generations, accepted.number, files, "", load)
+    fallback = load_generation(options, history.generations, accepted.number, files, why="", load=load)
     if fallback is None:
         return files
     if holds := holds_in_force(options, history.holds, fallback, files):
@@ -90,8 +90,10 @@ def _refusal(options: Options, fallback: LoadedConfig, files: LoadedConfig) -> s
 def load_generation(
     options: Options, generations: Generations, number: int, files: LoadedConfig, why: str, load: Load = load
 ) -> LoadedConfig | None:
-    """Return generation `number` to run instead of `files`, with today's registered servers; None if it
-    cannot be used."""
+    """Return generation `number` to run instead of `files`, or None if it cannot be used.
+
+    `why` says why the files do not run. In a cluster, the result has the servers that are registered today.
+    """
     snapshot = generations.texts(number)
     if snapshot is None:
         return None
@@ -120,7 +122,10 @@ class ConfigHistory:
         return self.current is not None and not self._directory.unsaved
 
     def read_holds(self, files: ConfigSnapshot) -> bool:
-        """Load the holds, and return whether one of them was converted from a pin (`earlier_pin`). Blocks."""
+        """Load the holds, and return whether one of them was converted from a pin. Blocks.
+
+        A pin is an earlier release's record of a rollback (`earlier_pin`).
+        """
         self.holds.load()
         rollback = pin_as_hold(self.generations, self.holds, files)
         if rollback is not None:

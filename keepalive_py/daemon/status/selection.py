@@ -122,8 +122,9 @@ def is_endpoint(endpoint: Endpoint, wanted: ParsedName) -> bool:
 class Selector:
     """A filter of virtual servers and real servers, by name and state ("up" or "down").
 
-    An empty string selects all. See `is_service` for `config` and `marks`. With `names`, only the virtual
-    servers with one of these names are visible.
+    An empty string selects all. With `config`, a group can also be selected by one of its members, or by a
+    firewall mark that it has in `marks`. With `names`, only the virtual servers with one of these names are
+    visible.
     """
 
     service: str = ""

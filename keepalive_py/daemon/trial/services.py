@@ -1,4 +1,8 @@
-"""The services of one configuration, as a trial compares them with those of another. Pure."""
+"""The services of one configuration, as a trial compares them with those of another. Pure.
+
+A trial is a reload that is undone if clients are served worse afterwards. This module tells it which services
+and servers an edit can affect. A server's *path* is its forwarding method, port, tunnel and local addresses.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +76,7 @@ class ConfiguredServices:
             local_addresses = frozenset(service.local)
             for position, rs in enumerate(vs.real_servers):
                 endpoint = place_in(slot, rs.endpoint, rs.forwarding)
-                if endpoint is None:
+                if endpoint is None:  # its address family does not fit this service
                     continue
                 path = ServerPath(rs.forwarding, endpoint.port, rs.tunnel)
                 if rs.forwarding is Forwarding.FNAT:
@@ -118,9 +122,9 @@ class ConfiguredServices:
 
         The limit `uthreshold` is the sum over the primary servers that have a weight.
         """
-        blocks = self.config.virtual_servers
-        vs = blocks[self.limiting_block(key)]
-        servers = (rs for block in self.blocks[key] for rs in blocks[block].primaries if rs.weight)
+        virtual_servers = self.config.virtual_servers
+        vs = virtual_servers[self.limiting_block(key)]
+        servers = (rs for block in self.blocks[key] for rs in virtual_servers[block].primaries if rs.weight)
         return {
             "max_connections": vs.max_connections or math.inf,
             "max_connection_rate": vs.max_connection_rate or math.inf,
