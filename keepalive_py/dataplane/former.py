@@ -91,6 +91,7 @@ async def _leave_ipvs(config: Config, owned: Collection[ServiceKey]) -> list[Ser
             ipvs = FwmarkDataplane(ipvs, marks, namespace=namespace)
             await ipvs.open()
         ours = {*owned, *keys_of(config)}
+        # A service with `fwmark_ranges` is ours too: it serves a group whose packets our rules mark.
         keys = [key for key, entry in (await ipvs.read()).items() if key in ours or entry.fwmark_ranges]
         for refusal in await ipvs.apply([DeleteService(key) for key in keys]):
             raise KernelError(str(refusal.step), refusal.errno, refusal.hint)

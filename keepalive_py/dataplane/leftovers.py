@@ -79,6 +79,7 @@ class Leftovers(Component):
     def __init__(self, writer: TableWriter, reconciler: TableReconciler, *, balances: bool) -> None:
         self._writer = writer
         self._condition = Condition()
+        # Only IPVS and the nftables dataplane have a layer for source NAT.
         self._is_active = balances and snat_layer(writer.dataplane) is not None
         reconciler.on_foreign_change.append(self._condition.wake)
         self._config = Config()
@@ -130,6 +131,7 @@ class Leftovers(Component):
             if not self._is_in_use(table):
                 nft_inventory.remove([table], namespace)
                 log.info(f"Removed the nftables table {table}, which the configuration does not need")
+        # After a search that has found tables, the next one is forced.
         self._generation = NO_GENERATION if tables or generation is None else generation
 
     async def _remove_unconfigured_services(self) -> None:

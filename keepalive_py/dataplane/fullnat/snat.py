@@ -221,6 +221,7 @@ class SnatDataplane(Layer):
     async def _apply_batch(self, steps: Sequence[Step]) -> list[StepError]:
         """Add source addresses, then change IPVS, then remove the source addresses of deleted services."""
         local = [step for step in steps if isinstance(step, LocalStep)]
+        # A pool here is the local addresses of a service. Writing an empty one removes its entry.
         deleted: Pools = {
             step.key: ()
             for step in steps
@@ -317,6 +318,7 @@ class FullnatSnatDataplane(SnatDataplane):
     name = IPVS
 
     def __init__(self, *, namespace: str | None = None) -> None:
+        # With TRANSLATED, a stock kernel gets FULLNAT destinations as NAT.
         self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
         super().__init__(self._ipvs, FullnatSysctls(namespace), namespace)
         self._older_flows = OlderFlows(namespace)

@@ -169,6 +169,7 @@ class _ChainsByService:
         if service.is_proxied:
             self.proxied.update(dict.fromkeys(service.keys, chains.from_proxy))
             self.proving.update(dict.fromkeys(service.keys, chains.prove))
+        # A service is tracked if conntrack sees both directions of its connections.
         if chains.ended and service.is_tracked:
             self.stray.update(dict.fromkeys(service.keys, chains.follow))
         if chains.ended:
@@ -294,6 +295,7 @@ class _ServiceChains:
         self._max_connections = service.vs.max_connections
         self._unswept_time = unswept_time(self._max_connections)
         self._has_flows = service.has_flow_sets
+        # A counter modulo 1 always yields its offset, so this loads a constant.
         self._load_service_number = rule.next_number(1, service.number)
         self._add_sets()
         self.ended = ""

@@ -45,7 +45,7 @@ def contents_of(listing: Listing) -> Contents:
     """Interpret a listing. The objects of the recognized services are removed from it."""
     # Find out which variant of the frame the table has.
     kinds = frozenset(kind for kind in KINDS.values() if kind.services in listing.sets)
-    renews = listing.has(frame(kinds, True))
+    renews = listing.has(frame(kinds, renews=True))
     has_shortcuts = listing.has(frame(kinds, renews))
     shared = frame(kinds, renews, has_shortcuts=has_shortcuts)
     if not listing.has(shared):
@@ -77,7 +77,11 @@ def _collect_orphans(listing: Listing, shared: Objects, groups: set[str], orphan
 
 
 def _with_persistence_layout(placed: PlacedService, listing: Listing) -> PlacedService:
-    """Set `has_port_maps` and `renews` by the sets in the table, which an earlier release may have made."""
+    """Tell from the table's sets whether a service has the persistence rules of an earlier release.
+
+    Those may keep the IPv6 clients of all ports in one map (no `has_port_maps`), or see only the first packet
+    of a connection (no `renews`).
+    """
     if placed.entry.service.key.family is Family.INET6 and f"clients_{placed.number}" in listing.sets:
         placed = placed._replace(has_port_maps=False)
     renews = all(f"usable_{client_map.name}" in listing.sets for client_map in placed.client_maps())

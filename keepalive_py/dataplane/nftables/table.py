@@ -7,6 +7,8 @@ Terms (`services` shows the layout of the table):
 
 - The frame is the chains and sets that all services share (`kernel.codecs.nft_frame`).
 - A kind is a class of services with the same form of key, such as TCP over IPv4 with a port.
+- A slot is an element of the map from which a service's rule picks a server.
+- The clients of a service with persistence are the map elements that bind each client to its server.
 - Orphans are objects in the table that belong to no service. The next transaction deletes them.
 """
 
@@ -96,7 +98,7 @@ class ServiceTable(NamedTable):
         self._contents = contents
         self._read_at = changes
         self._is_read = True
-        if listing.is_loaded and self.is_writer:
+        if listing.is_loaded and self.is_writer:  # loaded: another program has created the table anew
             self._clients.restore(contents)
         return contents
 
@@ -179,6 +181,8 @@ class ServiceTable(NamedTable):
         """Record a committed batch in the cache. Return the old and new form of each edited service."""
         contents = self._contents
         contents.kinds |= {kind_of(key) for key, _ in batch}
+        # The frame is now of the present layout (`has_shortcuts`). If any service has persistence, the frame
+        # renews it with each packet of a client.
         contents.renews = self._has_persistence(batch)
         contents.has_shortcuts = True
         contents.orphans = Objects()

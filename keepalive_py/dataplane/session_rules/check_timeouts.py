@@ -66,7 +66,10 @@ def targets_after(targets: Targets, change: PoolChange) -> Targets:
 def with_checks(
     base: Objects, targets: Targets, local: Collection[Address], settings: Mapping[int, int]
 ) -> Objects:
-    """Return the table of timeouts with the rules for checks. `settings` are the host's timeouts of TCP."""
+    """Return the table of timeouts, `base`, with the rules for checks.
+
+    `local` are the local addresses of FULLNAT, and `settings` the host's timeouts by TCP state.
+    """
     if not targets:
         return base
     built = Objects()
@@ -75,7 +78,7 @@ def with_checks(
     apply = timeouts.apply(built, Timeouts(Protocol.TCP, seconds))
     rules = []
     for family in Family:
-        kind = KINDS[family, Protocol.TCP, True]
+        kind = KINDS[family, Protocol.TCP, True]  # True: the key has a port
         length = kind.key_length
         members = {target: MEMBER for target in targets if len(target) == length}
         if not members:

@@ -44,6 +44,7 @@ def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> se
     shared: set[Address] = set()
     for vs, keys in services:
         for server in (*vs.real_servers, vs.sorry_server):
+            # OWN_PORT is NAT and FULLNAT. With the other methods, replies do not pass this node.
             if server is None or server.forwarding not in OWN_PORT:
                 continue
             address = server.endpoint.address
