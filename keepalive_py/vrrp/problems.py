@@ -49,7 +49,7 @@ def _state_problems(view: InstanceView, where: str) -> Iterator[Problem]:
         evidence = f"no advert arrives, and on this node: {'; '.join(faults.values()) or waits}"
         remedy = "fix the cause on one node; keepalive-ctl vrrp shows it"
         yield Problem("vrrp_no_master", what, where, evidence, remedy, Severity.CRITICAL)
-    if view.unfit:
+    if view.unfit:  # the reason why this node cannot forward
         yield Problem(
             "vrrp_unfit", "is master only while no other node can forward", where, view.unfit, FIX_CAUSE
         )

@@ -44,7 +44,7 @@ MAX_CLOCK_WINDOW: Final = 300
 
 
 def build_settings(config: Config, process_name: str = "keepalive-vrrp") -> VrrpSettings:
-    """Return the settings for a configuration. `process_name` is used unless it names the process itself."""
+    """Return the settings for a configuration. `process_name` applies if `global_defs` sets no name."""
     defs = config.global_defs
     groups = {name: group for group in config.vrrp_groups.values() for name in group.members}
     instances = tuple(instance for instance in config.vrrp_instances.values() if instance.is_complete)
@@ -126,8 +126,8 @@ def accepts_packets(instance: VrrpInstance, defs: GlobalDefs) -> bool:
     - Otherwise `accept` and `no_accept` decide.
     """
     is_owner = priority_of(instance) == OWNER_PRIORITY
-    is_allowed = "accept" in instance.written and version_of(instance, defs) == 3
-    return is_owner or (instance.accept and (is_allowed or not is_strict(instance, defs)))
+    strict_mode_allows = "accept" in instance.written and version_of(instance, defs) == 3
+    return is_owner or (instance.accept and (strict_mode_allows or not is_strict(instance, defs)))
 
 
 def advert_interval(instance: VrrpInstance, version: int) -> float:

@@ -44,9 +44,9 @@ REPORT_TIME: Final = 600.0  # s for which the replacement of a process is shown 
 class Supervisor:
     """The main process's handle of the VRRP process.
 
-    `first_messages` returns the first messages for each new process; it gets `Configure.predecessor` and
-    `alarm`. `on_tick` returns whether the process needs further heartbeats. If `pid_file` is "", no pid file
-    is written.
+    `first_messages` returns the first messages for each new process. It gets two descriptors that the process
+    inherits, each of which may be None: the connection to the predecessor, and the alarm. `on_tick` returns
+    whether the process needs further heartbeats. If `pid_file` is "", no pid file is written.
 
     The owner calls `read_predecessor_state`, then `start`, and in the end either `stop` or, for an upgrade,
     `leave_running`.

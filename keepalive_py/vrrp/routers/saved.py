@@ -1,6 +1,6 @@
 """The state of a router as JSON values, for the process that continues it in an upgrade.
 
-Times are those of the monotonic clock, which all processes share.
+`changed_at` is the time of day. The other times are those of the monotonic clock, which all processes share.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def match_saved(state: Saved, routers: Iterable[RouterSettings]) -> dict[str, Sa
     An upgrade also reloads the configuration, so routers may have been renamed or removed.
     """
     saved = {entry["name"]: entry for entry in state.get("routers", ())}
-    # "identity" is `NUMBER PLACE`, and only NUMBER contains spaces.
+    # "identity" is `KEY ADDRESS`. Only the key, which has family, VRID and interface, contains spaces.
     before = (Identity(name, *entry["identity"].rsplit(" ", 1)) for name, entry in saved.items())
     former = match_identities(before, [router.identity for router in routers])
     return {name: saved[old] for name, old in former.items()}
