@@ -50,7 +50,10 @@ class ServiceStatusReader:
     It keeps the list of services that it was created with, even after a reload has replaced the daemon's
     list, because each `Target` is an index into that list. Around a reload, the caller calls
     `snapshot_configuration` on the old reader, creates a new reader, and calls `inherit_waiting_times` on
-    that. The keyword arguments are settings of the block `bgp_announcer`.
+    that.
+
+    With `sorry_counts`, a service also counts as up while its sorry server serves. `initial_check_timeout` is
+    the longest wait for the first checks of a service, in seconds.
     """
 
     def __init__(self, source: ServiceSource, *, sorry_counts: bool, initial_check_timeout: float) -> None:

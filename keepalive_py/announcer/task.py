@@ -89,6 +89,7 @@ class AnnouncerTask:
         self.addresses = VipAddresses(
             kernel, block, reporter, drift, source.clock, delete_before_add=delete_before_add
         )
+        # It tells whether the real servers have failed, or this node is cut off from them.
         self._probe = NetworkProbe(ask_host, on_change=self.wake)
         self._clock = source.clock
         self._kernel = kernel

@@ -38,7 +38,8 @@ class Vip:
     """A virtual address, with the services on which its announcement depends.
 
     `at_least` is the number of these services that must have their quorum: 0 means all, and None means `rule
-    auto`. `missing` are the services that the address's `vip` block names but that are not configured.
+    auto`: all those with any one `name`. `missing` are the services that the address's `vip` block names but
+    that are not configured.
     """
 
     address: Address

@@ -68,7 +68,10 @@ class Versions:
         return writes
 
     async def restore(self, version: Version, content: bytes, condition: Mapping[str, int]) -> None:
-        """Save a version again that etcd has lost. Raises EtcdError if the condition fails."""
+        """Save a version again that etcd has lost.
+
+        `condition` has the revisions that keys must still have. Raises EtcdError if one of them has changed.
+        """
         if not await self._client.commit(condition, self.writes(version, await pack(content))):
             raise EtcdError("the newest version has changed")
 

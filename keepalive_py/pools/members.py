@@ -111,6 +111,7 @@ def fill_pools(config: Config, members_of: Callable[[VirtualServer, DnsPool], It
         return config
     services = []
     for vs in config.virtual_servers:
+        # A pattern is a `dns_pool` itself. The other servers win over members with the same endpoint.
         servers = {server.endpoint: server for server in vs.real_servers if not server.is_pattern}
         for pool in pools_of(vs):
             for member in members_of(vs, pool):

@@ -110,6 +110,7 @@ class Reconciler:
 
     def _find_conflicting(self, address_size: int, conflicts: list[Record]) -> Entries:
         """Return the entries with these connections' 5-tuples, on the client's side or else the server's."""
+        # Attempts are the entries that were never established.
         entries = self.table.find(address_size, b"".join(extract_client_tuples(conflicts)), attempts_too=True)
         not_found = [record for record in conflicts if record not in entries]
         entries |= self.table.find(
@@ -160,12 +161,16 @@ class Reconciler:
             self._vacated.popleft()
 
     def _create(self, address_size: int, copies: TimedRecords) -> tuple[list[Record], list[Record]]:
+        """Create copies. Return those that conflict with an existing entry, and the other refused ones."""
         return self.table.create(address_size, b"".join(copies), list(copies.values()))
 
     def _merge(
         self, address_size: int, offered: TimedRecords, entries: Entries, *, keeps: bool
     ) -> entry_rules.Changes:
-        """Apply the result of `entry_rules.merge`, except for `create`, which is left to the caller."""
+        """Apply the result of `entry_rules.merge`, except for `create`, which is left to the caller.
+
+        `keeps` says whether this node should have copies of the offered connections.
+        """
         changes = entry_rules.merge(offered, entries, self.table.now(), keeps=keeps)
         self.table.delete(address_size, b"".join(changes.delete))
         self.table.prolong(address_size, b"".join(changes.prolong), list(changes.prolong.values()))
@@ -179,6 +184,7 @@ class Reconciler:
     def find(self, address_size: int, tuples: bytes) -> TimedRecords:
         """Return the connections that a member asks for."""
         entries = self.table.find(address_size, tuples)
+        # The member now has these connections, so it must be told when they end.
         self._pending.share(extract_server_tuples(entries))
         return {record: entry.timestamp for record, entry in entries.items()}
 
