@@ -76,4 +76,4 @@ def bfd_verdict(up: bool, reason: str) -> Verdict:
     return Passed(reason) if up else Failed(Reason.PEER_DOWN, reason)
 
 
-CHECKER: Final = Checker("BFD_CHECK", BfdCheck, None)
+CHECKER: Final = Checker("BFD_CHECK", BfdCheck, probe=None)

@@ -49,6 +49,7 @@ def probe_servers(
         prober.run([probe for path in paths for probe in path.probes], TIMEOUT)
         for path in paths:
             findings = list(path.findings(prober))
+            # No clients were watched, so the return path is judged by the probes alone.
             if return_path := path.return_path(prober, stuck=(), has_served=False, has_new=False):
                 findings.append(return_path)
             results[path.service.key, path.server.endpoint] = _result_of(findings)

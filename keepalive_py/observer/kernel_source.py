@@ -1,5 +1,8 @@
 """The observer's source on Linux: an nf_tables table, sockets, and conntrack.
 
+The table counts the handshakes of clients with each real server, for `observe_clients`. It has separate sets
+for each *way*: a forwarding method with its address families and tunnel.
+
 `source.Source` documents the methods, and `rules` the sets of the table. `keep` comes first, and is repeated
 every second; then the other methods can be called until `close`.
 
@@ -75,6 +78,7 @@ class KernelSource(Sockets):
         self._released: Collection[tuple[Way, bytes]] | None = None
         self._rule_inputs: RuleInputs | None = None  # of `_base`
         self._observed: list[ServiceKey] = []
+        # A table that is already in the kernel is replaced, and not adopted.
         self._table = ManagedTable(reconciler, CLIENTS_TABLE, adopts=False, every=1)
         self._wanted = Objects()
         # A second socket for the same table. The polls use it directly in the event loop, because each
@@ -191,7 +195,7 @@ class KernelSource(Sockets):
         completed, left_ms = read("completed")
         begun, _ = read("begun")
         counts = Counts(begun, completed, idle=rules.COUNT_TIME - left_ms / 1000)
-        if not target.way.sees_answers:
+        if not target.way.sees_answers:  # DR and TUN
             return counts
         known, _ = read("known")
         resets, _ = read("refused")

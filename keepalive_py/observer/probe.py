@@ -1,4 +1,4 @@
-"""Sends the detector's probes. A probe is several attempts to connect to one target.
+"""Sends the probes by which `observe_clients` tests a real server: each is several attempts to connect.
 
 The attempts overlap, so that a lost packet costs little and a slow answer still counts.
 """
@@ -74,6 +74,7 @@ class Prober:
         if not attempts_left:
             self._on_result(target, Failed(Reason.TIMEOUT), 0.0)
             return
+        # The attempts are spread over `seconds`. After the last one, the target has `grace` more to answer.
         pause = probe.seconds / probe.attempts
         missed = int((loop.time() - due_at) / pause) if pause else 0
         for _ in range(min(1 + missed, MAX_BURST, attempts_left)):

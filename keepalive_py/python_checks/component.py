@@ -42,6 +42,7 @@ class PythonChecks(Component):
         if blocker := late_imports.find_blocker():
             return [Reason(ReasonKind.NEEDS_RESTART, blocker)]
         workers = await self._load()
+        # Import the functions in new workers. A check whose function fails there could not run on this host.
         return reasons_of(ReasonKind.HOST_LOSS, *await workers.try_out(config))
 
     async def prepare(self, config: Config) -> None:

@@ -83,6 +83,7 @@ class SslGet(HttpCheckConfig):
 
 
 def sequence(config: SslGet) -> UrlSequence:
+    """Return the state that the check keeps between runs: its requests, and its position among them."""
     requests = tuple(Request(config, url, REMAINING, hello(config, url)) for url in config.urls)
     return UrlSequence(requests)
 
@@ -90,6 +91,7 @@ def sequence(config: SslGet) -> UrlSequence:
 def hello(config: SslGet, url: SslUrl) -> StartTls:
     """Return the TLS handshake for one url. The url's `tls_compliant` overrides that of the check."""
     clean_close = config.tls_compliant if url.tls_compliant is None else url.tls_compliant
+    # The timeout REMAINING gives the handshake the time that connecting has left over.
     if config.tls_verify:
         name = certified_name(config, url)
         return StartTls(REMAINING, name, clean_close=clean_close, verify=True, ca_file=config.tls_ca)
