@@ -65,14 +65,14 @@ def loaded_module(name: str, root: Path = MODULES) -> LoadedModule | None:
         return None
     state = _read(directory / "initstate")
     return LoadedModule(
-        directory.name,
-        _read(directory / "version"),
-        _read(directory / "srcversion"),
-        _read(directory / "taint"),
-        state or "live",
-        int(_read(directory / "refcnt") or 0),
-        tuple(sorted(entry.name for entry in _entries(directory / "holders"))),
-        {entry.name: _parameter(entry) for entry in _entries(directory / "parameters")},
+        name=directory.name,
+        version=_read(directory / "version"),
+        srcversion=_read(directory / "srcversion"),
+        taint=_read(directory / "taint"),
+        state=state or "live",
+        users=int(_read(directory / "refcnt") or 0),
+        holders=tuple(sorted(entry.name for entry in _entries(directory / "holders"))),
+        parameters={entry.name: _parameter(entry) for entry in _entries(directory / "parameters")},
         # Only a loadable module has the file `initstate`.
         built_in=not state,
     )
@@ -80,11 +80,11 @@ def loaded_module(name: str, root: Path = MODULES) -> LoadedModule | None:
 
 def host(proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> HostFacts:
     return HostFacts(
-        os.uname().release,
-        _has_capability(proc / "self/status"),
-        _lockdown(sys / "kernel/security/lockdown"),
-        _read(proc / "sys/kernel/modules_disabled") == "1",
-        _read(sys / "module/module/parameters/sig_enforce") in ("Y", "1"),
+        release=os.uname().release,
+        privileged=_has_capability(proc / "self/status"),
+        lockdown=_lockdown(sys / "kernel/security/lockdown"),
+        disabled=_read(proc / "sys/kernel/modules_disabled") == "1",
+        signatures_enforced=_read(sys / "module/module/parameters/sig_enforce") in ("Y", "1"),
     )
 
 

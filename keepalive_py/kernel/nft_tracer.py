@@ -55,12 +55,14 @@ class Tracer:
                 if error.errno in (errno.EINVAL, errno.EOPNOTSUPP):
                     raise FeatureMissing("tracing", NEEDS) from error
                 raise
-            plain = nft_trace.tracing(services, client, (), with_conntrack=with_conntrack)
-            whole = nft_trace.tracing(services, client, devices[:MAX_DEVICES], with_conntrack=with_conntrack)
+            without_ingress = nft_trace.tracing(services, client, (), with_conntrack=with_conntrack)
+            with_ingress = nft_trace.tracing(
+                services, client, devices[:MAX_DEVICES], with_conntrack=with_conntrack
+            )
             try:
-                owner.transact(list(codec.changes(Objects(), whole)))
+                owner.transact(list(codec.changes(Objects(), with_ingress)))
             except KernelError:  # retry without ingress: the kernel may lack it, or a device may be gone
-                owner.transact(list(codec.changes(Objects(), plain)))
+                owner.transact(list(codec.changes(Objects(), without_ingress)))
             self._sockets = sockets.pop_all()
 
     def close(self) -> None:
@@ -76,7 +78,7 @@ class Tracer:
             select.select([self._events], [], [], left)
             for message in self._events.notifications():
                 self._count += 1
-                if message is None or self._count > MAX_EVENTS:
+                if message is None or self._count > MAX_EVENTS:  # None: events were lost
                     self.is_complete = False
                     return
                 if message.type == nft_trace.MESSAGE:

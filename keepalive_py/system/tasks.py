@@ -20,9 +20,8 @@ RESTART_PAUSE: Final = 1.0  # s
 def start_task(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
     """Start a task that no other task awaits.
 
-    If it raises, the status shows a problem until a task of this name is started again; this function is the
-    owner of that problem. asyncio itself would not report the exception for as long as a reference to the
-    task exists.
+    If it raises, the status shows a problem until a task of this name is started again. asyncio itself would
+    not report the exception for as long as a reference to the task exists.
     """
 
     def on_done(task: asyncio.Task[None]) -> None:
@@ -32,6 +31,7 @@ def start_task(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]
         if error is not None:
             log.hold_failure(name, error, start_task)
 
+    # A failure is identified by its name and an owner. This function only serves as that key.
     log.end_failure(name, start_task)
     task = asyncio.get_running_loop().create_task(work, name=name)
     task.add_done_callback(on_done)

@@ -252,7 +252,10 @@ class InsertProgram:
         loaded.maps["settings"][bytes(4)] = settings  # under the key 0
 
     def _sync_egress(self, loaded: programs.LoadedPrograms, interfaces: list[filters.Interface]) -> None:
-        """Give all interfaces an egress filter if the SYN proxy is used, and otherwise none."""
+        """Give all interfaces an egress filter if the SYN proxy is used, and otherwise none.
+
+        The SYN and the ACK that the proxy sends to a server pass no ingress filter.
+        """
         if self._egress_interfaces is None:
             filters.detach([] if self.has_syn_proxy else interfaces, filters.EGRESS)
             self._egress_interfaces = set()

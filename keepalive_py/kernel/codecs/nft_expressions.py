@@ -294,7 +294,7 @@ def jump(chain: str) -> bytes:
 
 @lru_cache(maxsize=256)
 def next_number(modulus: int, offset: int, *, is_random: bool = False) -> bytes:
-    """Load a counter that belongs to this rule, or a random number."""
+    """Load a counter that belongs to this rule, or a random number, modulo `modulus` and plus `offset`."""
     return expression("numgen", dreg=REGISTER, modulus=modulus, type=is_random, offset=offset)
 
 
