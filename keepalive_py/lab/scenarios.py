@@ -2,6 +2,8 @@
 
 A scenario starts and ends with a healthy cluster and raises LabError if the outcome is not the expected one.
 It checks order and outcome; durations are only reported. Its docstring is its heading in the report.
+
+Nodes and switches are numbered from 1. `i` is the number of a node, and `j` that of a switch.
 """
 
 from __future__ import annotations
@@ -126,6 +128,7 @@ def _peer_count(cluster: Cluster, i: int) -> int:
 
 def spread_flows(context: ScenarioContext) -> None:
     """The switches spread the client's connections over all nodes."""
+    # A server sees each connection come from the local address of its node.
     node_names = {f"10.200.{i}.1": f"node{i}" for i in context.cluster.numbers}
     old_counts = {server.name: len(server.clients) for server in context.cluster.servers}
 
@@ -303,7 +306,7 @@ def cut_one_uplink(context: ScenarioContext) -> None:
     """Node 1 loses its link to switch 1 and serves through switch 2."""
     cluster = context.cluster
     context.start_timer()
-    with cluster.network.cut_links(1, 1):
+    with cluster.network.cut_links(1, 1):  # the node, then the switch
         cluster.wait_next_hops(*cluster.numbers[1:], switches=(1,))
         context.report_delay("link cut", 1)
         cluster.wait_uplink(1, "left", "down")

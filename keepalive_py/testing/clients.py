@@ -67,7 +67,7 @@ class SimulatedClients:
                 self._begun[target] = self._completed[target] = 1
             self._begun[target] += 1
             if server in self._faults:
-                waiting[target] = 0.0
+                waiting[target] = 0.0  # the age of its last SYN
             else:
                 self._completed[target] += 1
         return waiting
@@ -112,7 +112,8 @@ def _observer_target(service: ServiceState, rs: RealServer, virtual_addresses: l
     server address | virtual address, unless the answers pass this node | port
     """
     address = rs.endpoint.address
-    # Of several possible names, always take the same one.
+    # A way is how packets leave for the server, and a name is its encoded address, with a port or without. A
+    # server can have several such pairs; always take the same one.
     way, name = min(names_of(service, rs), key=lambda pair: (pair[0].name, pair[1]))
     if name == address.packed:  # the name has no port
         name = encode_endpoint(address, ANY_PORT)

@@ -47,17 +47,17 @@ def loaded(
     """
     begun = time.time_ns()
     source: Source | None = checkout.source(options) if checkout and capture is None else None
-    config, capture = read_recorded(options, capture, known or KnownBlocks(), source)
-    config = selected(config, options)
+    parsed, capture = read_recorded(options, capture, known or KnownBlocks(), source)
+    parsed = selected(parsed, options)  # without the parts that the command line turns off
     return LoadedConfig(
-        config.config,
-        config.diagnostics,
-        files=config.files,
-        watched=tuple(map(checkout.pattern, config.watched)) if checkout else config.watched,
-        known=config.known,
+        parsed.config,
+        parsed.diagnostics,
+        files=parsed.files,
+        watched=tuple(map(checkout.pattern, parsed.watched)) if checkout else parsed.watched,
+        known=parsed.known,
         capture=capture,
         begun=begun,
-        lacks_main_file=config.config is None and lacks_main_file(options, capture),
+        lacks_main_file=parsed.config is None and lacks_main_file(options, capture),
     )
 
 
@@ -128,5 +128,10 @@ def _key_file_diagnostics(config: Config, belongs_to_test: Callable[[str], bool]
         for name, session in config.bfd_instances.items()
         if all(belongs_to_test(key.file) for key in session.keys if key.file)
     }
-    with_test_keys = Loaded(replace(config, vrrp_instances=instances, bfd_instances=sessions), (), (), ())
+    with_test_keys = Loaded(
+        replace(config, vrrp_instances=instances, bfd_instances=sessions),
+        diagnostics=(),
+        files=(),
+        watched=(),
+    )
     yield from read_hmac_keys(read_bfd_passwords(with_test_keys)).diagnostics

@@ -81,6 +81,8 @@ class Baseline:
         async with self._ipvs() as ipvs:
             table = dict(await ipvs.read())
             self._table = table
+            # Compute what a starting daemon would write. It takes the firewall marks of groups, the members
+            # of DNS pools and the health of servers from the table that it finds.
             marks = allocate(self._config, NO_MARKS, table) if ipvs.supports_fwmarks else NO_MARKS
             config = fill_pools_from_table(self._config, table, marks)
             services, _events = start(config, time.monotonic(), recall=recall_from(table, config, marks))
@@ -100,6 +102,7 @@ class Baseline:
 
     def table_changes(self) -> Iterator[str]:
         """Describe what our daemon will change in the table, and the services that it will not manage."""
+        # With nothing `owned`, no step deletes a service.
         for step in diff(self._wanted, self._table, owned=frozenset()):
             yield str(step)
         if self._wanted:
