@@ -61,6 +61,7 @@ def starts_vrrp_only(loaded: LoadedConfig, options: Options) -> bool:
     too, because what it has left on the host must be undone."""
     if loaded.config is None or not is_vrrp_only(loaded.config, options):
         return False
+    # A named `instance` removes no leftover tables, because they may be another daemon's.
     if options.serve_checkers and not loaded.config.global_defs.instance and _has_balancer_tables():
         return False
     generations = Generations(state_directory(options, read_only=True))

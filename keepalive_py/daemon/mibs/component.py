@@ -112,7 +112,7 @@ class SnmpComponent(Component):
         settings = AgentSettings(socket, parts, counter_age)
         if settings != self._agent_settings:
             self._agent_settings = settings
-            await self.close(keep_table=True)
+            await self.close(keep_table=True)  # ends the old subagent; the argument has no effect here
             if parts:
                 self._agent = Subagent(socket, self._subtrees(counter_age))
 
@@ -185,6 +185,7 @@ class SnmpComponent(Component):
         for name, status in state.dump.status.instances.items():
             if status["state"] in ("BACKUP", "MASTER"):
                 self._up_since.setdefault(name, now - status["age_seconds"])
+        # This master is the SNMP master agent, not a VRRP master.
         master_started_at = self._agent.master_started_at if self._agent else 0
         return list(rfc.routers(state, self._up_since, master_started_at, now))
 
@@ -207,7 +208,7 @@ class SnmpComponent(Component):
             "action": "weight", "service": vs_name(vs), "server": str(endpoint), "weight": weight,
             "reason": "", "seconds": 0, "local": True, "force": False,
         }  # fmt: skip
-        requests = OverrideRequests(balancer, None)
+        requests = OverrideRequests(balancer, membership=None)
         present = balancer.overrides.overrides.of(vs, endpoint)
         is_configured_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
         store = balancer.overrides

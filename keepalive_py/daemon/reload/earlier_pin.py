@@ -55,8 +55,9 @@ def pin_as_hold(generations: Generations, holds: Holds, files: ConfigSnapshot) -
 def _digests(files: ConfigSnapshot, saved: list[ConfigSnapshot], state: str) -> Iterator[str]:
     """Yield each digest that some release would have given these files. `state` is the state directory."""
     yield files.digest
+    # This digest leaves out the files of registered pools, and counts a template by its inputs.
     yield files.digest_without_pools(state)
-    if files.inputs is None:
+    if files.inputs is None:  # the main file was not rendered from a template
         return
     # Try the digest without our bundled templates, which change from release to release.
     own = {path: text for path, text in files.inputs.texts.items() if not is_bundled(path)}

@@ -20,6 +20,8 @@ the other, and a trial belongs to its request. So a rollback removes only the ch
 
 In this module `files` is the configuration on the disk. If another one runs, its `instead_of` is `files`. A
 request with `shared` comes from the cluster, and concerns the file that all nodes share (`shared_text`).
+A configuration's `capture` has the texts that were read. A *generation* is a saved, numbered configuration;
+a request with `generation` is an operator's rollback to it.
 """
 
 from __future__ import annotations
@@ -134,6 +136,7 @@ class LifeCycle:
         if files is None:
             return
         await self._set_state(files, State.REFUSED)
+        # An upgrade in place (IS_SUCCESSOR) does not count as a start.
         self.has_started_on_hold = bool(self.holds) and not upgrade.IS_SUCCESSOR
         if self.state is not State.ROLLED_BACK:
             validation = validate_reload(
@@ -261,7 +264,7 @@ class LifeCycle:
 
     async def run(self) -> None:
         signals = start_task(self._follow_signals(), "the signals for a reload")
-        self._reloader.left_out.start()
+        self._reloader.left_out.start()  # retries the scripts and keys that were unusable
         try:
             while True:
                 await self._submitted.wait()

@@ -87,6 +87,7 @@ class Elections:
         return THIS_NODE in owners and len(owners) > max(1, len(self._owners_before.get(address, ())))
 
     def _election(self, address: Address) -> Election:
+        """Return the state of an address. Its election `is_open` while a second master may still appear."""
         rounds = self._split_brain_rounds[address]
         rivals = self._owners[address] - {THIS_NODE} if rounds >= MIN_ROUNDS else ()
         return Election(
@@ -109,7 +110,7 @@ def find_owners(addresses: Collection[Address]) -> dict[Address, set[str]]:
                 if subnet := host.subnet_of(address, without_itself=True):
                     link, source = subnet
                     questions.append(WhoHas(address, source.ip, link.name))
-            prober.run((), 0, questions)
+            prober.run(probes=(), timeout=0, questions=questions)  # fills `prober.claims`
             local_macs = {link.mac for link in host.links.values()}
             owners = {}
             for address, claims in prober.claims.items():

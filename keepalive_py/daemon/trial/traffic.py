@@ -87,8 +87,8 @@ class Traffic:
         self._half_open_since: dict[int, float] = {}
 
     async def recall(self, services: ConfiguredServices, recent_handshakes: Handshakes) -> None:
-        """Collect the evidence from before the change: the connections in the kernel's table, and the recent
-        handshakes that the diagnosis remembers.
+        """Collect the evidence from before the change: the connections in the kernel's table, and the
+        `recent_handshakes` that the diagnosis has seen.
         """
         clients: dict[Member, list[bytes]] = {}
         udp_flows = {ANSWERED: Counter[ServiceKey](), UNANSWERED: Counter[ServiceKey]()}
