@@ -1,6 +1,7 @@
 """Keeps the limits in the kernel, as a part of the daemon, and reports what they drop.
 
-Each connection takes a slot in the set of its service; the package's docstring explains the method.
+A service with `max_connections` has an nf_tables set of that size. Each connection takes one element of it,
+its *slot*. Packets add and delete the slots, so the count goes on without the daemon.
 """
 
 from __future__ import annotations
@@ -80,8 +81,8 @@ class _TableState(NamedTuple):
     """What the rules have recorded. Services are given by their numbers."""
 
     dropped_packets: dict[LimitKey, int]
-    lately_full: list[int]
-    learning: set[int]
+    lately_full: list[int]  # a client has just found no slot
+    learning: set[int]  # all datagrams pass, because the open UDP flows are not known yet
 
 
 class ServiceLimits(Component):
@@ -230,6 +231,7 @@ class ServiceLimits(Component):
 
     def _number_of(self, vs: VirtualServer) -> int:
         """Return the number of the virtual server's limited service, or -1, which no counter has."""
+        # `slots` yields the IPVS services of a virtual server, and not the slots of connections.
         keys = (slot.service.key for slot in slots(vs, self._config))
         return next((self._numbers[key] for key in keys if key in self._numbers), -1)
 
@@ -347,6 +349,7 @@ def _build(
     if not services:
         return Objects()
     owners = Owners.of_config(config)
+    # The services without a limit whose packets the rules of a limited service could match too.
     exempt = list(shadowing(owners.servers, (key for service in services for key in service.keys)))
     namespace = config.global_defs.net_namespace_ipvs
     is_replicated = session_replication_of(config.extensions) is not None

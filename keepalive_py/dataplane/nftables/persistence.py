@@ -5,6 +5,8 @@
   Packets add and renew these elements in the kernel, also while this module changes them.
 - A client is *parked* while its server has weight 0: it is taken out of the kernel's map, and kept here in
   case the server returns.
+- An IPv6 service has one map for each port of its servers. Such a map stores its targets without that port,
+  which is `client_map.port`. For other maps, `port` is empty.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ class PersistentClients:
             if old.entry.service.persistence_timeout < new.entry.service.persistence_timeout:
                 self.raise_timeouts(new)
         for old, new in replaced:
+            # `services.targets` has only the servers with a weight above 0.
             if new.entry.service.persistence_timeout and services.targets(old) - services.targets(new):
                 self._park_clients(new)
         for key, placed in batch:

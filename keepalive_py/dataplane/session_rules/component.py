@@ -1,4 +1,8 @@
-"""Keeps the tables of this package in the kernel, as a part of the daemon."""
+"""Keeps the session rules in the kernel, as a part of the daemon.
+
+These are the nf_tables rules that connections need apart from the address translation, such as those for
+conntrack's timeouts and for `syn_proxy`.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,8 @@ def needs_rules(config: Config, *, in_ipvs: bool) -> bool:
 class SessionRules(Component):
     """The daemon's component that passes each configuration to a `RuleWriter`, and reports its problems.
 
-    `marks` returns the firewall marks of groups. `reconciler` repairs our nf_tables tables."""
+    `marks` returns the firewall marks of groups. `reconciler` is the loop that repairs our nf_tables tables.
+    """
 
     name = "session rules"
 
@@ -79,7 +84,7 @@ class SessionRules(Component):
             in_ipvs = self._dataplane.name == IPVS
             self._writer = RuleWriter(self._reconciler, self._condition, namespace, in_ipvs=in_ipvs)
         change = PoolChange.between(self._config, config)
-        if change is None:
+        if change is None:  # more than the real servers has changed
             self._checked = await asyncio.to_thread(targets_of, config)
             self._uses = await asyncio.to_thread(count_uses, config)
         else:
@@ -99,6 +104,7 @@ class SessionRules(Component):
     async def follow_pools(self, change: PoolChange) -> None:
         if self._writer is None:
             return
+        # Update `_uses`, and get the addresses of real servers that several services may share.
         maybe_shared = follow_uses(self._uses, change)
         self._checked = targets_after(self._checked, change)
         self._config = change.config

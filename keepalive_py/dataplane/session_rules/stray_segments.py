@@ -38,6 +38,7 @@ def table(
     # node has not seen its SYN.
     is_stray = rule.has_bits(rule.STATE, rule.STATE_INVALID) + rule.of_protocol(Protocol.TCP)
     is_stray += rule.tcp_flags(0, rule.SYN)
+    # The protocol None is that of a service by firewall mark, and the port 0 stands for all ports.
     own = [key for key in services if key.protocol in (Protocol.TCP, None)]
     own += [ServiceKey(family_of(address), Protocol.TCP, Endpoint(address, 0)) for address in local]
     behind = [ServiceKey(server.family, Protocol.TCP, server) for server in servers]
@@ -45,6 +46,8 @@ def table(
     for name, hook, keys in (("input", Hooks.STRAY_IN, own), ("forward", Hooks.STRAY_FORWARD, behind)):
         rules = []
         for kind, set_name in add_service_sets(built, name, keys):
+            # `in_packet` has the fields that select a service, such as the destination address with or
+            # without the port. `source` has as many fields of the source.
             source = (rule.SOURCE[kind.family], rule.SOURCE_PORT)[: len(kind.in_packet)]
             fields = kind.in_packet if keys is own else source
             is_listed = rule.load(*fields) + rule.is_in(set_name)
