@@ -70,10 +70,10 @@ class PacketQueue:
             if message is None or message.type != PACKET:
                 continue
             fields = netlink.attributes(message.payload[NETFILTER.size :])
-            number, hook = struct.unpack_from(">I2xB", fields[PACKET_HEADER])
+            packet_id, hook = struct.unpack_from(">I2xB", fields[PACKET_HEADER])
             packet = handle(Queued(hook, int.from_bytes(fields.get(MARK, b"")), bytes(fields[PAYLOAD])))
             # The verdict is NF_ACCEPT (1) or NF_DROP (0).
-            body = attribute(VERDICT_HEADER, struct.pack(">II", packet is not None, number))
+            body = attribute(VERDICT_HEADER, struct.pack(">II", packet is not None, packet_id))
             if packet is not None and packet != fields[PAYLOAD]:
                 body += attribute(PAYLOAD, packet)
             self._socket.send(netfilter_message(VERDICT, 0, body, resource=self.number))

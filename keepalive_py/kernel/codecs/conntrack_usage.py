@@ -51,6 +51,11 @@ def decode_usage(messages: Iterable[bytes]) -> Iterator[Usage]:
 
 
 def _find_layout(message: bytes) -> Layout | None:
+    """Return the offsets of the bytes of a row, or None for an entry without ports or status.
+
+    The layout serves all messages of this length with the same *signature*: the headers of the attributes,
+    and the protocol.
+    """
     attributes = locate_attributes(message)
     record = locate_record(attributes)
     if not record or STATUS not in attributes:
@@ -73,15 +78,17 @@ def _find_layout(message: bytes) -> Layout | None:
             offset += aligned(max(size, ATTRIBUTE.size))
         return [ZERO_OFFSET] * 8
 
-    details_start, details_length = attributes.get(PROTOINFO, (0, 0))
+    protoinfo_start, protoinfo_length = attributes.get(PROTOINFO, (0, 0))
+    # In the order of `Usage`. A missing field is read from ZERO_OFFSET, a byte that is always 0.
     details = [
         *expand((attributes[STATUS][0] + ATTRIBUTE.size, 4)),
-        details_start + FLAGS_ORIGINAL if details_length > FLAGS_ORIGINAL else ZERO_OFFSET,
-        *expand((PORT_OFFSET, 4)),
+        protoinfo_start + FLAGS_ORIGINAL if protoinfo_length > FLAGS_ORIGINAL else ZERO_OFFSET,
+        *expand((PORT_OFFSET, 4)),  # `sender`, from the netlink header
         *locate_number(COUNTERS_ORIGINAL, BYTES),
         *locate_number(COUNTERS_REPLY, BYTES),
         *locate_number(TIMESTAMP, START),
         *locate_number(TIMESTAMP, STOP),
     ]
     signature = expand(*((start, ATTRIBUTE.size) for start in headers))
-    return Layout([*signature, record[0]], [*record, *details])
+    protocol_offset = record[0]
+    return Layout([*signature, protocol_offset], [*record, *details])

@@ -2,7 +2,8 @@
 
 The *ends* of a packet are its protocol, source address and port, and destination address and port, packed
 into bytes. Many packets are decoded at once, by `columns`: each `_find_...layout` function says at which
-offsets of a message the wanted bytes are.
+offsets of a message the wanted bytes are (the layout's `record`), and which bytes must be equal in another
+message for the same offsets to apply (its `signature`).
 
 Standards: linux/netfilter/nfnetlink_log.h.
 """
@@ -181,4 +182,5 @@ def _find_layout(message: bytes, *, reverse: bool, more: int = 0) -> Layout | No
     source = expand((addresses, size), (ports, 2))
     destination = expand((addresses + size, size), (ports + 2, 2))
     ends = destination + source if reverse else source + destination
+    # The signature: the attribute's header, the first byte of the IP header, and the protocol.
     return Layout([*range(start, packet + 1), protocol], [protocol, *ends, *expand((ports + 4, more))])

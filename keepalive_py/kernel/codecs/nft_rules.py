@@ -119,11 +119,13 @@ def change_of(rule: Rule) -> Change | None:
     for name, fields in reversed(rule.expressions):
         target = name_of(name, fields)
         if name == "nat":
+            # The type is NFT_NAT_SNAT (0) or NFT_NAT_DNAT (1).
             return Change.DNAT if number_in(fields, "type") else Change.SNAT
+        # An expression with a source register (`sreg`) writes its field instead of loading it.
         is_zone = "sreg" in fields and is_about(ours.ZONE, name, fields)
         if is_zone or (target == "CT" and int.from_bytes(fields["info"][:2], sys.byteorder) & XT_CT_NOTRACK):
             return Change.NOTRACK
-        if name == "payload" and "sreg" in fields:  # with a source register it writes
+        if name == "payload" and "sreg" in fields:
             return Change.REWRITE
         if name == "meta" and "sreg" in fields:
             return Change.MARK if is_about(ours.MARK, name, fields) else None
@@ -159,6 +161,7 @@ def offload_of(rule: Rule) -> str:
     source NAT alone.
     """
     steps = rule.expressions
+    # That test is three expressions in a row: load the status, mask it, compare it (`op` 0 is "equal").
     for load, (_, bitwise), (_, test) in zip(steps, steps[1:], steps[2:], strict=False):
         bits = int.from_bytes(value_in(bitwise, "mask"), sys.byteorder)
         is_zero = test.get("op") == bytes(4) and value_in(test, "data") == bytes(4)

@@ -20,6 +20,7 @@ __all__ = ["AdvertWriter", "Transport"]
 
 MULTICAST_TTL: Final = 255
 
+# Gets the endpoint, the VRID, the packet and the time. A result other than None is cached for equal packets.
 OnPacket = Callable[[Endpoint, int, Packet, float], object]
 
 
@@ -64,6 +65,7 @@ class AdvertWriter:
                 content = self._contents[priority, target] = self._encode(priority, destination)
             if hmac is not None and hmac.signs:
                 key = dict(hmac.keys)[hmac.active_key]
+                # One trailer serves all destinations: only the checksum differs, and the HMAC omits it.
                 trailer = trailer or encode_trailer(content, self.source, hmac.active_key, key, sequence)
                 content += trailer
             if self.settings.family is Family.INET:

@@ -85,6 +85,11 @@ class HostInterfaces:
         masters: Collection[str] = (),
         renamed: Mapping[str, str] = NOT_RENAMED,
     ) -> None:
+        """Use these settings from now on. The present masters stay masters.
+
+        `masters` adds those that were masters in the previous process. `renamed` maps the old name of each
+        renamed instance to its new name.
+        """
         writer = self.writer
         instances = settings.instances
         names = {*masters, *(renamed.get(name, name) for name in self.masters)}
@@ -155,6 +160,7 @@ class HostInterfaces:
         return None
 
     def has_address(self, interface: str, address: Address) -> bool:
+        """Tell whether the interface has the address. With "", any interface counts."""
         table = self.kernel.table
         packed = address.packed
         keys = table.on_interface(interface) if interface else table.places
