@@ -91,6 +91,8 @@ def tier_of(service: ServiceState) -> Tier:
 def state_and_weight(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
+    # `removes_idle` marks a persistent service on DPVS, which would drop the new connections of a server's
+    # clients while that server has weight 0.
     if weight == 0 and service.removes_idle:
         return state, None
     return state, weight
@@ -147,7 +149,7 @@ def before_override(service: ServiceState, server: ServerState, tier: Tier) -> S
 def scaled_weight(server: ServerState) -> int:
     """Return the weight as reduced by a slow start: at least 1, unless the weight itself is 0."""
     weight = server.weight
-    if server.share == FULL or weight == 0:
+    if server.share == FULL or weight == 0:  # `share` is in percent
         return weight
     return max(1, weight * server.share // FULL)
 
@@ -168,6 +170,7 @@ def decide(service: ServiceState) -> Decision:
             diverts |= server.override is not None and state is not State.DISABLED
             ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
         if weight == 0:  # still in the table, so persistent clients would keep coming
+            # A finishing server is a failed member of a dynamic pool that keeps its connections.
             is_finishing = server.finishing_since is not None
             ends_persistence |= tier.has_backups or server.rs.is_backup or is_finishing
             if vs.observe_clients and state in (State.EJECTED, State.DOWN):

@@ -76,7 +76,13 @@ def reload(
     """Return the state under `config`, in its order, and the events of the change.
 
     Kept virtual servers, real servers and checks are changed in place. Later verdicts of removed
-    checks are ignored. `present`, `known` and `assign` are as for `start`; `twins` are from `find_twins`.
+    checks are ignored.
+
+    - `present` are the addresses of this host, for ha_suspend.
+    - `known` returns the verdict of a check if it is known already (a file, a BFD session).
+    - `assign` gives servers their overrides.
+    - `twins` are the checks of virtual servers that are defined more than once. New checks take their state.
+    - `is_pool_change`: only the servers of dynamic pools have changed.
     """
     context = StartContext(
         config, now, present, known, fresh=False, assign=assign, twins=twins, is_pool_change=is_pool_change
@@ -271,6 +277,8 @@ def _update_server(
     weight = server.weight
     has_returned = server.rs.departure is Departure.DRAINING and rs.departure is Departure.NONE
     _update_checks(server, rs, context)
+    # Only a failed member of a dynamic pool (`rs.source`) can be finishing, which means that it keeps its
+    # connections with weight 0. That also applies if its pool had dropped it and now lists it again.
     if server.alive or not rs.source:
         server.finishing_since = None
     elif has_returned:

@@ -85,6 +85,7 @@ class CounterSource(Sockets):
         self._last_cost = 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
+        """Observe these `members`. `released` is ignored, because this source holds back no refusals."""
         if members is not self._members:
             self._members = members
             self._namespace = config.global_defs.net_namespace_ipvs
@@ -97,6 +98,7 @@ class CounterSource(Sockets):
             self._ipvs = ipvs
 
     async def waiting(self) -> dict[Target, float]:
+        """Wait for the next poll. Return the suspects, each with the age to assume for its last SYN."""
         await asyncio.sleep(self._pace.pause)
         if self._ipvs is None:
             return {}
@@ -130,6 +132,8 @@ class CounterSource(Sockets):
         if key.protocol not in (Protocol.TCP, None):
             return
         for way in self._members.by_way:
+            # With NAT and FULLNAT (`sees_answers`), a target's key is the server's endpoint. With DR and TUN
+            # it is the server's address, followed by the virtual endpoint.
             end = server if way.sees_answers else key.endpoint
             if end and end.port and (way.family, way.inner) == (server.family, key.family):
                 host = b"" if way.sees_answers else server.address.packed

@@ -175,6 +175,7 @@ class Members:
             former_names = {entry for rs in vs.real_servers for entry in names_of(service, rs)}
             for way, name in former_names:
                 names = members.by_way.get(way, {})
+                # Keep the servers of other services. A removed server's `service` is None.
                 others = tuple(
                     server for server in names.pop(name, ()) if server.service not in (None, service)
                 )
@@ -216,7 +217,7 @@ class Members:
         host = target.host
         keys = set[bytes]()
         for name in self._names_at(way, host):
-            if name == host:
+            if name == host:  # clients choose the port
                 continue
             for server in self.by_way[way][name]:
                 if server.service is not None and way.sees_answers:
@@ -227,6 +228,7 @@ class Members:
 
 
 def _serves(service: ServiceState, address: Address) -> bool:
+    """Tell whether a service may have this virtual address. A firewall mark may stand for any address."""
     if service.vs.endpoint is not None:
         return service.vs.endpoint.address == address
     group_entries = service.members

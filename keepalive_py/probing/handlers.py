@@ -9,6 +9,8 @@
 | sets `run.task` and returns PENDING | the task calls `run.on_result` later |
 | raises ProbeFailed | the exception is thrown into the generator |
 | raises LocalProbeError | the run ends with the verdict Unknown |
+
+A negative timeout (REMAINING) keeps the deadline of the previous operation.
 """
 
 from __future__ import annotations
@@ -81,7 +83,7 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
     run.opening = request
     target = request.target
     interface = request.source.interface
-    has_ring = run.reactor.ring is not None and kind == socket.SOCK_STREAM
+    has_ring = run.reactor.ring is not None and kind == socket.SOCK_STREAM  # io_uring
     if target is not run.target:
         address = sockaddr(target, interface)
         run.address = encode_sockaddr(address) if has_ring else address
@@ -135,7 +137,7 @@ def _receive(run: ProbeRun, request: Receive) -> Any:
     assert connection is not None
     connection.limit = request.limit
     awaited = FIRST_DATAGRAM if request.awaits_neighbour else REPLY
-    # From the second read on, end the turn if it has lasted too long.
+    # From the second read on, let other events go first if this run has kept the loop busy for too long.
     if run.has_read and run.yield_if_turn_over():
         return run.wait_for(awaited, request.timeout, connection.receive)
     run.has_read = True
@@ -160,7 +162,7 @@ def _result_or_wait(
 
 
 def _ping(run: ProbeRun, request: Ping) -> Any:
-    echo = run.prepared
+    echo = run.prepared  # the ping or SYN of the last run, which is reused while it is valid
     if type(echo) is not PendingEcho or not echo.is_valid:
         echo = run.prepared = run.context.pings.prepare(request, run.on_result)
     echo.start()

@@ -41,8 +41,10 @@ class RawTcpProbe:
         self._request = request
         self._on_result = on_result
         self._is_sent = False
-        self.slot = NOT_SCHEDULED
+        self.slot = NOT_SCHEDULED  # its place in the timer wheel, which sets it
         self._port = _open_port(request)
+        # A check with a `service_path` has a ticket. With it, the relay rewrites our packets so that they
+        # reach the virtual address on a DR or TUN server.
         if request.source.ticket:
             ask_for_relay(self._port.raw, self._port.source.port, request.source.ticket)
         self._client = Client(
@@ -50,7 +52,7 @@ class RawTcpProbe:
             request.target,
             request.option,
             tuple(SegmentKind),  # every kind of segment carries the option
-            secrets.randbits(32),
+            secrets.randbits(32),  # the initial sequence number
             reactor.clock(),
         )
         try:
