@@ -38,12 +38,12 @@ class Answer:
 
 
 class Script(Protocol):
-    """The attributes of `servers.Server` that a dialogue uses. That class explains them."""
+    """The attributes of `servers.Server` that a dialogue uses."""
 
-    behaviour: str
-    is_strict: bool
-    answers: dict[str, Answer]
-    requests: list[bytes]
+    behaviour: str  # "fail" asks for the protocol's error reply
+    is_strict: bool  # as a real web server: require "HTTP/1.", and find a page whatever its query string
+    answers: dict[str, Answer]  # by path, command or line; "" is the default
+    requests: list[bytes]  # what the server has received
 
     def record_mail(self, mail: bytes) -> None: ...
 

@@ -41,7 +41,7 @@ class InProcessDaemon(DaemonRuntime):
             environment.sandbox.add_path(path)
         if options.snmp and not environment.confinement.may_reach_snmp(options.snmp_socket):
             options = replace(options, snmp=False)
-        ready = host.confine(ready)
+        ready = host.confine(ready)  # makes the configuration safe to run in a test
         files = paths(options, ready.settings)
         # The flag file of reloads moves into the test's directory.
         flag = str(environment.directory / Path(files.reload_flag).name)
@@ -79,6 +79,7 @@ class InProcessDaemon(DaemonRuntime):
 
     async def begin(self) -> None:
         self.environment.network.machine.observers.append(self.simulated_host.on_machine_change)
+        # Create the links, addresses and backends that the configuration expects.
         await self.simulated_host.provide(self.running.config)
         await self.build()
         assert self.assembly is not None

@@ -4,7 +4,8 @@
 `known_blocks` for unchanged virtual servers, and `repeated_servers` for real servers with equal bodies.
 
 A *draft* is a block that is still being read. The *head* of a block is the value after its keyword. `UNSET`
-as a result means that the line was invalid, has been reported, and is ignored.
+as a result means that the line was invalid, has been reported, and is ignored. `keyword.into` names the field
+that a keyword sets: `draft.values` has its value, and `draft.written` the position of its line.
 """
 
 from __future__ import annotations
@@ -131,6 +132,7 @@ class Parser:
         draft = parent.values.get(keyword.into) if kind.merged else None
         if draft is None:
             draft = Draft(kind.block, title_of(line), line.span, self.diagnostics, head, parent)
+            # "ours" marks a keyword that keepalived does not have.
             draft.in_extension = parent.in_extension or keyword.since == "ours"
             if kind.merged:
                 parent.values[keyword.into] = draft
@@ -297,7 +299,9 @@ class Parser:
                 blocks_by_name[value.name] = value
             else:
                 summary = f"{keyword.name} {value.name} is already defined"
-                self.reporter.duplicate(line, keyword, draft, summary, blocks_by_name[value.name] != value)
+                self.reporter.duplicate(
+                    line, keyword, draft, summary, differs=blocks_by_name[value.name] != value
+                )
             return
         if keyword.repeated:
             values.setdefault(name, []).append(value)
@@ -305,7 +309,7 @@ class Parser:
             values[name] = value
         else:
             self.reporter.duplicate(
-                line, keyword, draft, f"`{keyword.name}` is already set", values.get(name) != value
+                line, keyword, draft, f"`{keyword.name}` is already set", differs=values.get(name) != value
             )
             if keyword.on_duplicate is OnDuplicate.REFUSED:
                 return

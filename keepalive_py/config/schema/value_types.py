@@ -2,7 +2,11 @@
 
 Each type reads a value from the words of a line (`parse`) and writes it (`write`). `parse` raises `BadValue`
 for an invalid line. That exception may carry a substitute, `used`, which the parser stores after reporting
-the error. Its `intended` is the value that the author evidently meant (see `declarations.BadValue`).
+the error. Its `intended` is the value that the author evidently meant. `exit_class=None` makes it a mere
+warning, and `loses` says whether a setting is lost, for which a reload is refused.
+
+`WORDS` is the number of words that a type reads after the keyword; the parser warns of further ones.
+`IS_TEXT` means that blanks, `!` and `#` can be a part of the value.
 
 For a *lenient* number, keepalived uses the leading digits of an invalid word, such as 80 for `80;`. We do the
 same, and report it. For a lenient time, the digits are used only if a `HARMLESS_TAIL` follows them.
