@@ -1,5 +1,7 @@
 """Writes the files that load the modules at boot: modules-load.d(5) and modprobe.d(5).
 
+These are the kernel modules, such as toa, that give a real server the client's address behind FULLNAT.
+
 modprobe cannot find a module that is configured with the path of its file. For such a module, modprobe.d gets
 an `install` line that runs insmod(8).
 """

@@ -65,12 +65,12 @@ class NodeParts:
 
     overrides: OverrideTable
     description: NodeDescription
-    switch: FileSwitch
+    switch: FileSwitch  # replaces the shared configuration file, and has the daemon reload it
     state: StateDirectory
     configuration: Configurations
-    on_nodes: Callable[[Iterable[Mapping[str, Any]]], None]
-    health: HealthOf
-    drain: Callable[[], Drain | None]
+    on_nodes: Callable[[Iterable[Mapping[str, Any]]], None]  # gets all nodes' descriptions at each change
+    health: HealthOf  # returns what this node's checks say about some servers
+    drain: Callable[[], Drain | None]  # returns the drain of this whole node
 
 
 class Membership:
@@ -102,7 +102,8 @@ class Membership:
         )
         self._nodes.on_change = self._on_nodes_change
         self._on_nodes = parts.on_nodes
-        self._position = Position(parts.state, block.name)
+        self._position = Position(parts.state, block.name)  # the last revision of etcd that we have seen
+        # Publishes this node's description.
         self._presence = Presence(
             client, self.node, self._describe, partial(self._nodes.by_name.get, self.node)
         )

@@ -67,7 +67,8 @@ class Election:
         self._defs = config.global_defs
         self._instance = instance
         self._host = host
-        # The hardware addresses of the other hosts that answer for an address.
+        # The hardware addresses of the other hosts that answer for an address. The set is empty if none has
+        # answered, and there is no entry for an address that was not asked for.
         self._macs_by_address = macs_by_address
         # The daemon's status of the instance before and after the listening; empty without a daemon.
         self._status_before = status_before
@@ -186,6 +187,7 @@ class Election:
         if not (self.is_master and self.is_steady and self._hears_repeatedly):
             return
         interface = self._instance.interface
+        # Prefer an advert that has arrived on the instance's interface.
         advert = min(self.peer_adverts, key=lambda candidate: candidate.interface != interface)
         evidence = f"{advert.source} advertises to {advert.destination} on {advert.interface}"
         if advert.virtual_router_id != self._instance.virtual_router_id:
@@ -259,6 +261,7 @@ class Election:
         """Find from the answers to ARP that the other master is no unicast peer, or that a peer is silent."""
         peers = self._other_peers()
         macs = {mac for peer in peers for mac in self._macs_by_address.get(peer, ())}
+        # With a macvlan, a peer may answer for a virtual address with another MAC address than its own.
         are_peer_macs_known = (
             all(peer in self._macs_by_address for peer in peers) and not self._instance.has_own_links
         )
