@@ -85,7 +85,7 @@ class LocalAddressGroup:
 
 
 def read_range(text: str, word: int = 0) -> AddressRange:
-    """Read ADDRESS, ADDRESS-END or ADDRESS/PREFIX; raise BadValue."""
+    """Read ADDRESS, ADDRESS-END or ADDRESS/PREFIX. Raises BadValue, which points at word number `word`."""
     if "/" in text:
         return _read_prefix(text, word)
     first_text, dash, last_text = text.partition("-")
@@ -150,6 +150,7 @@ class MemberLine(Kind):
         addresses = read_range(line.words[0].text)
         port = line.text(1)
         fits = int(addresses.last) - int(addresses.first) < MAX_SERVICES
+        # A faulty port may have a substitute, such as 80 for `80;`. The line is then kept with that port.
         with used_as(lambda substitute: GroupMember(addresses, substitute, where=line.span)):
             if port is None:
                 number = 0
@@ -161,6 +162,7 @@ class MemberLine(Kind):
                 number = PORT.read(port, 1)
         if fits:
             return GroupMember(addresses, number, where=line.span)
+        # This is only a warning (no `exit_class`), and the parser stores the value in `used`.
         truncated = AddressRange(addresses.first, addresses.first + (MAX_SERVICES - 1))
         raise BadValue(
             f"{addresses} are more than {MAX_SERVICES} addresses",

@@ -68,7 +68,8 @@ class Expander:
     def expand(self, text: Text, physical: PhysicalLine) -> Text | None:
         """Return the text with its references resolved.
 
-        Return None if the text was a definition, or if its expansion was pushed onto the stack."""
+        Return None if the text was a definition, or if its expansion was pushed onto the stack. `physical` is
+        the line of the file from which the text comes; it gives diagnostics their position."""
         for _ in range(MAX_PASSES):
             if is_sequence(text.text):
                 self._push_sequence(text, physical)
@@ -85,6 +86,7 @@ class Expander:
                 self._report_problems(expansion, physical)
                 return expansion.text
             text = self._physical_lines.uncomment_again(expansion.text, physical)
+        # A file is abandoned after too many broken lines. This one took long to fail, so it counts as many.
         self._physical_lines.report_broken(
             preprocess_diagnostics.endless_definition(text.text, physical.whole(text)), SEVERE_WEIGHT
         )
@@ -96,7 +98,7 @@ class Expander:
         if line is None:
             self._stack.pop()
             return None
-        text, values = line
+        text, values = line  # `values` are the variables of a sequence in this row
         if self.is_dry_run:
             # The line stands for all the skipped rows of the sequences that enclose it.
             self.expanded_lines += prod(level.weight for level in self._stack.expansions)
@@ -121,7 +123,7 @@ class Expander:
         if parsed is None:
             return False
         name, value = parsed
-        self._physical_lines.report_cut_definition()
+        self._physical_lines.report_cut_definition()  # warns if a comment begins within a word
         following = self._physical_lines.continuation()
         if following is None:
             self._definitions.set(name, value)

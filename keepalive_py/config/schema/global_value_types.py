@@ -1,4 +1,8 @@
-"""Types of values that only `global_defs` has. Pure."""
+"""Types of values that only `global_defs` has. Pure.
+
+Each `Kind` parses the words of one line, of which the keyword is word 0. A `BadValue` with `used` reports a
+mistake, but has the parser store that value instead of ignoring the line.
+"""
 
 from __future__ import annotations
 
@@ -160,6 +164,7 @@ class HostPort(Kind):
                 f"`{host}` is neither an address nor a name", expected=self.name, code="bad-address"
             )
         port = line.text(2)
+        # If a faulty port has a substitute, such as 25 for `25;`, use it together with the host.
         with used_as(lambda used: (host, used)):
             return host, 25 if port is None else Integer(1, 65535, lenient=True).read(port, 2)
 
@@ -257,7 +262,7 @@ class UmaskKind(Kind):
     def parse(self, line: LogicalLine) -> int:
         text = first_argument(line, "0..0777 or IRUSR|IWGRP...")
         if text[0:1].isdigit():
-            return self._number(text, len(line.words) > 2)
+            return self._number(text, has_extra_words=len(line.words) > 2)
         return self._bits(" ".join(word.text for word in line.words[1:]))
 
     def _number(self, text: str, has_extra_words: bool) -> int:
