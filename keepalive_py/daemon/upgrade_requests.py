@@ -32,6 +32,7 @@ class UpgradeRequests:
         self._stopping = stopping
 
     async def serve(self, blocker: Callable[[], Awaitable[str]]) -> None:
+        """Serve requests until one is accepted. `blocker` returns the reason for a refusal, if any."""
         while not self.is_accepted:
             await self.requested.wait()
             self.requested.clear()
@@ -76,7 +77,8 @@ async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: Lo
     (`reload.holds`).
     """
     if reloader.history.is_saved and await life_cycle.holds_on(files):
-        # The new program will find the hold, ignore the files, and continue with the running configuration.
+        # The files are on hold already, and the hold and the running configuration are saved. So the new
+        # program will ignore the files, and continue with that configuration.
         return ""
     running = reloader.running.loaded
     validation = validate_reload(reloader.options, running, files, life_cycle.hold_reasons(files))

@@ -112,7 +112,7 @@ class FlowExpiry(Component):
             self._set_sysctls()
 
     async def configure(self, config: Config) -> None:
-        present = self._balancer.index
+        present = self._balancer.index  # has the services that remain after a reload
         self._servers_to_disconnect = {
             service: servers for service, servers in self._servers_to_disconnect.items() if service in present
         }
@@ -229,6 +229,7 @@ class FlowExpiry(Component):
                 self._keeping_persistence,
             )
         )
+        # While there is any override, each service is examined, because the override may name its servers.
         if not self._is_active or not (is_affected or self._balancer.overrides.overrides.by_key):
             return
         before = self._needed_sysctls()
@@ -265,6 +266,7 @@ class FlowExpiry(Component):
         start that is skipped, because the previous process has removed the server.
         """
         balancer = self._balancer
+        # A virtual server with a group has several IPVS services, and the server's port can differ in each.
         for slot in slots(vs, balancer.running.config, balancer.desired.fwmarks):
             entry = balancer.writer.mirror.present.get(slot.service.key)
             endpoint = place_in(slot, rs.endpoint, rs.forwarding)
@@ -274,7 +276,7 @@ class FlowExpiry(Component):
             self._is_expiry_pending |= is_present or self._is_configured
             if not is_present and self._is_configured:
                 self._already_removed.append(
-                    (slot.service.key, Destination(endpoint, rs.forwarding, 0, tunnel=rs.tunnel))
+                    (slot.service.key, Destination(endpoint, rs.forwarding, weight=0, tunnel=rs.tunnel))
                 )
 
     async def _end_connections(self) -> None:
@@ -308,7 +310,7 @@ class FlowExpiry(Component):
                     DeleteDestination(key, destination.endpoint),
                 ]
                 try:
-                    if await writer.dataplane.apply(steps):
+                    if await writer.dataplane.apply(steps):  # a step was refused
                         writer.schedule_read()
                 except (KeepaliveError, OSError) as error:
                     log.event(

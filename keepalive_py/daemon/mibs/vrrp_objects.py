@@ -1,6 +1,7 @@
 """The tables of VRRP in keepalived's MIB, except routes and rules, which are in `route_objects`. Pure.
 
-The keys of the tables are the numbers of the columns in KEEPALIVED-MIB; `common` explains the form.
+Each table maps the number of a column in KEEPALIVED-MIB to its SNMP type and a function that takes a row and
+returns the value. Rows are indexed from 1: by one number (`numbered`), or by owner and number (`nested`).
 """
 
 from __future__ import annotations
@@ -163,7 +164,7 @@ def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
     default = state.settings.interfaces.default_interface
     # Static addresses belong to no instance, so their index begins with 0.
     for number, line in enumerate(state.config.static_addresses, 1):
-        addresses[0, number] = AddressRow(line, links.get(line.interface or default, {}), False)
+        addresses[0, number] = AddressRow(line, links.get(line.interface or default, {}), is_advertised=False)
     return [
         *table(INSTANCE_ENTRY, numbered(all_instances), INSTANCES, setters),
         *table(ADDRESS_ENTRY, addresses, ADDRESSES),
@@ -177,7 +178,7 @@ def _addresses(instance: Instance, links: Links) -> Iterator[AddressRow]:
     block = instance.block
     lines = (*block.virtual_addresses, *block.excluded_addresses)
     for number, (line, name) in enumerate(zip(lines, instance.status["address_interfaces"], strict=False)):
-        yield AddressRow(line, links.get(name, {}), number < len(block.virtual_addresses))
+        yield AddressRow(line, links.get(name, {}), is_advertised=number < len(block.virtual_addresses))
 
 
 def _sync_groups(state: State) -> list[SyncGroup]:
@@ -239,7 +240,7 @@ def _track_line_columns(state: State, all_instances: list[Instance]) -> Iterator
 def _tracker_columns(state: State) -> Iterator[Column]:
     """Yield the tables of the scripts, files, BFD instances and processes that can be tracked."""
     config = state.config
-    values = state.values
+    values = state.values  # the result of each tracker, by its kind and name
     yield from table(SCRIPT_ENTRY, numbered(config.vrrp_scripts.values()), {
         2: (STRING, lambda row: row.name),
         3: (STRING, lambda row: quoted(row.script)),

@@ -64,7 +64,8 @@ class OverrideRequests:
     """The handlers of these requests. A request names a `server`, and optionally a `service`. The methods
     raise ApiError.
 
-    With a `membership`, a request changes all nodes of the cluster, unless it is `local`.
+    `by` names the caller. With a `membership`, a request changes all nodes of the cluster, unless it is
+    `local`.
 
     `names` are the virtual servers of a team, and no others are visible then. A team's override for all
     virtual servers becomes one override for each of its own, so that it does not affect other users of the
@@ -169,7 +170,8 @@ class OverrideRequests:
 
         1. If the request names a reason, only overrides with that reason are candidates.
         2. A team cannot end an override by which an operator has taken the server out.
-        3. `reason_to_end` picks the reason among the candidates with the preferred action, or else among all.
+        3. Candidates with the action that the request names in `prefer` come first. Among them the caller's
+           own is chosen, then the one that expires first, then the newest. Its reason is the one that ends.
         """
         candidates = [override for key in keys for override in self._store.overrides.all_of(key)]
         if not candidates:
@@ -330,7 +332,8 @@ class OverrideRequests:
         services = self._visible_services
         service_names = self._service_labels(self._balancer.select(service))
         if self._team_services is None:
-            service_names = service_names | {service} if service else {ALL_SERVICES}
+            # The text itself counts too, because it may name a virtual server that is no longer configured.
+            service_names = (service_names | {service}) if service else {ALL_SERVICES}
         server_names = {name for _, name in _matching_keys(self._services_with(services, [server]), server)}
         return [
             (its_service, its_server)

@@ -265,6 +265,7 @@ def parse(
     written: SettingSources | None = None,
     known: KnownBlocks | None = None,
 ) -> Loaded:
+    """Parse the file `main` and the side file `extra`. `written` records which line has set each setting."""
     reading = ReadOptions(
         config_id=node_of(options),
         strict_includes=options.all_config,
@@ -543,7 +544,8 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
     diagnostics = loaded.diagnostics
     vetted = with_sender(vetting.run(config, loaded.known))
     scripts = list(dict.fromkeys(scripts_of(config, loaded.known)))
-    # The warning about `enable_script_security` is dropped if no script is left that could run.
+    # The warning about `enable_script_security` is dropped if no script is left that could run. NO_SCRIPT are
+    # the statuses that do not violate script security, such as that of a missing file.
     if not {vetting.status_of(script) for script in scripts} - NO_SCRIPT:
         diagnostics = tuple(diagnostic for diagnostic in diagnostics if diagnostic.code != SECURITY)
     watched = (*loaded.watched, *script_files(scripts))
@@ -576,7 +578,7 @@ def policy_of(config: Config) -> ScriptPolicy:
     if config.vrrp_instances and not config.virtual_servers and config.global_defs.script_user is None:
         dry_run = ScriptChecker(ScriptPolicy(None))
         dry_run.run(config)
-        if not dry_run.known:
+        if not dry_run.known:  # it has met no script
             return dry_run.policy
     return ScriptPolicy.of(config.global_defs)
 

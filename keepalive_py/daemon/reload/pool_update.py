@@ -41,7 +41,8 @@ class _Attempt(NamedTuple):
 class PoolUpdate:
     """One update of the pools. `refused` has the pools that stay as they are, each with the reason.
 
-    All methods block.
+    `pools` has the new servers of each pool in two forms: as a file to include (`files`), and as JSON for a
+    template (`values`). All methods block.
     """
 
     def __init__(self, options: Options, running: LoadedConfig, load: Load, pools: PoolTexts) -> None:
@@ -84,10 +85,10 @@ class PoolUpdate:
         """
         capture = self._running.capture
         values = self._pools.values
-        files = self._with_files(capture, self._pools.files).texts
+        files = self._with_files(capture, self._pools.files).texts  # by path, with all pools updated
         paths = (path for path in files if files[path] != capture.texts.get(path))
         pools = {os.path.basename(path).removesuffix(".conf") for path in paths}
-        if capture.inputs is not None:
+        if capture.inputs is not None:  # it was rendered from a template
             before = capture.inputs.pools
             pools |= {pool for pool in {*before, *values} if before.get(pool) != values.get(pool)}
         return pools
@@ -131,7 +132,7 @@ class PoolUpdate:
     def _with_files(self, capture: ConfigSnapshot, pools: Collection[str]) -> ConfigSnapshot:
         """Return the snapshot with the new files of these pools, as far as it includes them."""
         texts = dict(capture.texts)
-        matches = dict(capture.matches)
+        matches = dict(capture.matches)  # the paths that each include pattern has matched
         for pattern in capture.matches:
             if not is_pool_file(pattern, self._state_path):
                 continue

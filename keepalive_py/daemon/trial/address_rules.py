@@ -2,6 +2,8 @@
 
 An address's `blocker` says why this node could not serve it. `is_exclusive` means that one node serves it at
 a time, as with VRRP; the other addresses are announced by BGP.
+
+A trial watches the node after a reload. A `critical` finding fails it, and an `unverified` one is only shown.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ class _ServiceIndex:
                 self.starting.add(address)
 
     def is_emptied(self, address: Address) -> bool:
+        """Return whether the address has services, but the file gives none of their servers a weight."""
         return address in self.configured and address not in self.in_use
 
 

@@ -2,7 +2,10 @@
 
 The evidence comes from the handshakes of clients, and from probes, which are test connections from this node.
 A handshake is *stuck* if it stays half open. Clients can fake that, so one completed handshake at the same
-server refutes any number of stuck ones. `views` explains the fields.
+server refutes any number of stuck ones.
+
+A server's `path` is how packets travel to it: method, port, tunnel and local addresses. A `critical` finding
+fails the trial, and an `unverified` one is only shown.
 """
 
 from __future__ import annotations
@@ -33,7 +36,10 @@ class Evidence(enum.Enum):
 def evaluate_servers(
     key: ServiceKey, old: ServiceView | None, new: ServiceView, *, had_clients: bool
 ) -> Iterator[Problem]:
-    """Yield the findings about the servers of a service that is up. `old` is None for a new service."""
+    """Yield the findings about the servers of a service that is up. `old` is None for a new service.
+
+    `had_clients` says that the service was up before the change.
+    """
     old_servers = _servers_before(old, new)
     old_pools = {server.source for server in old.servers.values() if server.source} if old else set()
     new = _without_old_probe_failures(old_servers, new)
@@ -120,6 +126,7 @@ def _evaluate_new_servers(
     """
     for endpoint, server in new.servers.items():
         is_added_by_file = endpoint not in old and server.source not in old_pools
+        # `was_in_pool` means at any moment since the change, so it includes a server that has failed by now.
         gets_clients = server.was_in_pool if had_clients else server.is_in_pool
         if is_added_by_file and gets_clients and _evidence(server) is Evidence.FAILS:
             problem = _failing_path(key, endpoint, server)
