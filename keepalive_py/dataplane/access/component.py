@@ -7,6 +7,9 @@ A service with a list is called *guarded*. If its list cannot be installed, the 
 once the old services are gone. A guarded service that is no longer configured, but still in the kernel, is
 *lingering*: its rules deny every client. Between reloads the `TableReconciler` repairs the tables, and
 `_maintain` retries failed writes and decides whether the rules must still look up every packet.
+
+Where possible the table has an *owned copy*, which belongs to our netlink socket and so survives a flush of
+the ruleset.
 """
 
 from __future__ import annotations
@@ -241,6 +244,7 @@ class AccessLists(Component):
                 await self._in_thread(lambda: work(is_reloading))
             except Exception as cause:  # whatever it is, the services must not be served without their lists
                 error = str(cause) or repr(cause)
+        # The policies and the error are unchanged, so the same services stay withheld.
         if work == self._update_lookup_mode and error == self._error:
             return
         self._error = error
@@ -253,6 +257,7 @@ class AccessLists(Component):
             self._writer.mark_all_dirty()
 
     def _repair_tables(self) -> None:
+        """Undo foreign changes. The lists are built anew first if the lingering services have changed."""
         if self._tables is not None and (self._lingering or self._tables.may_differ()):
             if self._existing(self._unconfigured_guarded()) != self._lingering:
                 self._rebuild_lists(is_reloading=False)

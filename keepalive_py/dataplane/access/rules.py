@@ -117,8 +117,9 @@ class ClientSets:
 
 
 def _member_test(sets: Objects) -> Callable[[bytes], bool]:
+    """Return a function that tells whether a packed address is in a result of `_client_sets`."""
     by_flags = {declared.flags: sets.elements[name] for name, declared in sets.sets.items()}
-    single = by_flags.get(0, {})
+    single = by_flags.get(0, {})  # the set of single addresses has no flags
     bounds = list(by_flags.get(objects.SET_INTERVAL, ()))
     # Starts and ends alternate, so an address inside an interval follows an odd number of bounds.
     return lambda client: client in single or bisect(bounds, client) % 2 == 1
@@ -128,7 +129,7 @@ def _client_sets(access_list: AccessList, family: Family) -> Objects:
     """Return the sets of one list: one for its single addresses, and one for its intervals."""
     size = LENGTH[family]
     version = int(DIGIT[family])
-    ranges = sorted(spans(access_list, family))
+    ranges = sorted(spans(access_list, family))  # addresses as numbers; the end is excluded
     single: Elements = {first.to_bytes(size): MEMBER for first, end in ranges if end - first == 1}
     bounds: Elements = {}
     # The kernel refuses intervals that overlap.
@@ -211,6 +212,7 @@ def _kinds(lists: Objects) -> list[Kind]:
 
 
 def _lookup_rules(kind: Kind, hook: Hook) -> Iterator[bytes]:
+    """Yield the rules of a base chain that send a packet to the lists of its service."""
     condition = b""
     # A service by firewall mark. Answers can have the mark too, and must not be tested against the lists.
     if kind.protocol is None:

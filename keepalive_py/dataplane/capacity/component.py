@@ -86,7 +86,7 @@ class Capacity(Component):
         # These follow from the configuration.
         self._config = Config()
         self._local_addresses: frozenset[bytes] = frozenset()
-        self._owners: Owners | None = None
+        self._owners: Owners | None = None  # finds the service of an entry; built on demand
         self._ipvs_timeouts: LvsTimeouts | None = None
         self._possible_timeouts: PossibleTimeouts = {}
 
@@ -101,7 +101,7 @@ class Capacity(Component):
         # The kernel's `insert_failed` events that are still *unexplained*. A lack of ports causes them, but
         # so do harmless races, and no scan has shown yet which it was.
         self._unexplained_drops = 0
-        self._table_remedy = ""
+        self._table_remedy = ""  # the advice for the operator if the conntrack table is short
 
         self._shortenings: dict[Service, Shortening] = {}
         self._short_timeouts_used_at: dict[int, float] = {}  # by their seconds
@@ -127,6 +127,7 @@ class Capacity(Component):
         self._owners = None
         self._counted_ports = None
         self._schedule.forget()
+        # nftables and replication need conntrack for every service. Otherwise only FULLNAT needs it.
         tracks_all = self._forwarder == NFTABLES or session_replication_of(config.extensions) is not None
         uses_resources = bool(config.virtual_servers) and (tracks_all or bool(self._local_addresses))
         if self._forwarder == PATCHED and uses_resources:
@@ -186,13 +187,15 @@ class Capacity(Component):
     async def _check_patched_kernel(self) -> list[Problem]:
         """Only watch the ports: a kernel with the FULLNAT patches does not use conntrack."""
         addresses = self._trend.latest.addresses if self._local_addresses else ()
-        if self._local_addresses and self._schedule.is_sample_due(time.monotonic(), 0, is_urgent=False):
+        if self._local_addresses and self._schedule.is_sample_due(
+            time.monotonic(), entries=0, is_urgent=False
+        ):
             addresses, cost = await self._in_thread(kernel.read_addresses_of_patched_kernel)
-            self._schedule.note_sample(time.monotonic(), cost, 0)
+            self._schedule.note_sample(time.monotonic(), cost, entries=0)
         now = time.monotonic()
         self._trend.add(now, Usage(addresses=addresses))
         self._port_shortage.update(now, self._trend, dropped=0)
-        return list(problems.port_problems(self._port_shortage, now, self._trend, None))
+        return list(problems.port_problems(self._port_shortage, now, self._trend, scan=None))
 
     async def _check(self) -> list[Problem]:
         scan = await self._observe()

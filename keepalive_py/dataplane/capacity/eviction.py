@@ -80,7 +80,11 @@ def choose_evictions(
 
     `table_drops` and `port_drops` tell whether the kernel drops new connections for lack of an entry or of a
     port. An established connection may end after `established_idle_time` seconds; None means never."""
-    evictions = [_choose_eviction(scan.table, None, table_drops, established_idle_time)]
+    evictions = [
+        _choose_eviction(
+            scan.table, ports=None, is_dropping=table_drops, established_idle_time=established_idle_time
+        )
+    ]
     ranges = _reliable_ranges(scan)
     highest_ratio = max((counts.ratio for counts in ranges.values()), default=0.0)
     for ports, counts in ranges.items():
@@ -128,11 +132,12 @@ def _reliable_ranges(scan: Scan) -> Mapping[PortRange, Counts]:
 def _choose_eviction(
     counts: Counts, ports: PortRange | None, is_dropping: bool, established_idle_time: int | None
 ) -> Eviction | None:
+    """Return the remedy for the range `ports`, or for the whole table if that is None."""
     is_table = ports is None
     if counts.ratio < (PRESSURE_RATIO if is_table else PORTS_PRESSURE_RATIO):
         return None
     # The kernel replaces entries only when the table is full, and never to get a port. So the two conditions
-    # about replaceable entries apply only to the table.
+    # about replaceable entries apply only to the table. A foreign entry belongs to no service.
     if is_table and counts.foreign_replaceable >= FLOOD_RATIO * counts.limit:
         return None
     eviction = _shorten_timeouts(counts, is_dropping)
@@ -145,7 +150,7 @@ def _choose_eviction(
 def _shorten_timeouts(counts: Counts, is_dropping: bool) -> Eviction | None:
     """Return the longest timeout with which the heavy users give up enough."""
     heavy_users = _heavy_users(counts, is_dropping)
-    for seconds in SHORT_TIMEOUTS:
+    for seconds in SHORT_TIMEOUTS:  # the longest first
         freed = sum(_count_idle(counts.by_service[service].transient, seconds) for service in heavy_users)
         if freed >= MIN_FREED_RATIO * counts.limit:
             return Eviction(heavy_users, Kind.TRANSIENT, seconds)
@@ -244,7 +249,7 @@ def relax(
             continue
         usual = usual_timeouts[service]
         longer = [seconds for seconds in SHORT_TIMEOUTS if shortening.seconds < seconds < usual]
-        for seconds in (usual, *longer):
+        for seconds in (usual, *longer):  # the longest first
             # The number of transient entries grows in proportion to their timeout.
             growth = _added_entries(all_counts, service, seconds / shortening.seconds)
             has_room = all(

@@ -96,7 +96,7 @@ class LocalAddresses(Component):
         in_use: Callable[[Collection[Address]], set[Address]] = addresses_in_use,
     ) -> None:
         self.active = dataplane in KERNEL_DATAPLANES
-        self.ownership = Ownership(directory, FILE)
+        self.ownership = Ownership(directory, FILE)  # the saved list of the addresses that we have added
         self.in_use = in_use
         self.task: LocalAddressTask | None = None
         self._logged = LogOnce()
@@ -195,8 +195,10 @@ class LocalAddressTask:
         `used` has the addresses that still have sessions. None means that this is unknown, so no address is
         removed. Raises KeepaliveError, OSError.
         """
-        missing, self.leaving, outcome = await self.kernel.run(self._place, dict(self.configured), used)
-        missing = [f"there is no interface {name}" for name in missing if name in self.configured.values()]
+        absent_links, self.leaving, outcome = await self.kernel.run(self._place, dict(self.configured), used)
+        missing = [
+            f"there is no interface {name}" for name in absent_links if name in self.configured.values()
+        ]
         self.owner.report([*missing, *outcome.refused])
         self.log_outcome(outcome)
 
@@ -209,6 +211,7 @@ class LocalAddressTask:
         """
         names = {*configured.values(), *self.owner.ownership.interfaces()}
         links = self.kernel.links()
+        # The placement maps positions to interfaces. Here a position is simply the interface's name.
         self.placement.interfaces = {name: name for name in names if name in links}
         leaving = {
             address: name

@@ -1,7 +1,8 @@
 """Corrects the sets that count connections for `max_connections`, by the kernel's table of connections.
 
-A connection normally has a slot in the set of its service. The slot is *stale* if the kernel no longer has
-that connection. An *unplaced* client was admitted without a slot; `rules` says when.
+Each connection has a slot in the set of its service. The slot is *stale* if the kernel no longer has that
+connection. An *unplaced* client was admitted without a slot, because closed connections may have filled the
+set. Their slots stay taken until the kernel's next garbage collection, the *sweep*.
 """
 
 from __future__ import annotations
@@ -65,10 +66,11 @@ class Auditor:
         self.is_incomplete = False  # the last audit could not read all connections
 
     def suspect(self, numbers: Iterable[int]) -> None:
+        """Note the services in which a client has found no slot, for the next audit."""
         self._full_services.update(numbers)
 
     async def audit_if_due(self, connections: OpenConnections) -> None:
-        """Raises KeepaliveError, OSError."""
+        """Audit the full services, and periodically the proxied ones. Raises KeepaliveError, OSError."""
         full_services = set(self._full_services)
         is_routine = self._routine_pace.is_due
         if not self._urgent_pace.is_due:

@@ -26,17 +26,19 @@ def with_noted_flows(
 
     That is so if the old table sends the datagrams for all addresses of the service to rules that use these
     sets.
+
+    `found` is the content of the old table, and `wanted` that of the new one.
     """
     services = [service for service in connections.services if service.has_flow_sets]
     if not services or not found.is_active:
         return []
-    lookups = table.lookups()
+    lookups = table.lookups()  # for each old chain, the sets and maps that its rules use
     maps_in_use = lookups.get(rules.BEFORE_IPVS, [])
     # For each wanted chain: whether the old table has every map element that leads to the chain.
     is_reached: dict[bytes | str, bool] = defaultdict(lambda: True)
     for name, elements in wanted.elements.items():
         present = found.sets.get(name, {}) if name in maps_in_use else {}
-        if name.startswith(rules.FOLLOW_MAPS):
+        if name.startswith(rules.FOLLOW_MAPS):  # such a map sends each packet to the chain of its service
             for key, content in elements.items():
                 chain, _ = content
                 is_reached[chain] &= present.get(key) == content
@@ -70,4 +72,4 @@ def read_flows(
 
 def read_members(table: NamedTable, name: str, seconds: int) -> TimedElements:
     """Return the elements of a set whose timeout is so many `seconds`. A missing set has none."""
-    return {key: (seconds, math.ceil(left / 1000)) for key, left in table.expirations(name) if left}
+    return {key: (seconds, math.ceil(ms_left / 1000)) for key, ms_left in table.expirations(name) if ms_left}

@@ -85,7 +85,7 @@ class Needs:
         self.routed: set[Address] = set()  # those of them that are on no interface
         self.nat_servers: set[Endpoint] = set()  # of plain NAT with nftables
         self.persistent: dict[ServiceKey, int] = {}  # with their `persistence_timeout`
-        self._by_ipvs_nat: list[ServiceKey] = []
+        self._by_ipvs_nat: list[ServiceKey] = []  # plain NAT in IPVS, for TCP or by firewall mark
         self._mixed: set[ServiceKey] = set()  # FULLNAT beside DR or TUN
         self._pooled: dict[ServiceKey, tuple[Address, ...]] = {}  # with local addresses of their family
         self._groups: dict[str | None, dict[Family, tuple[Address, ...]]] = {}  # local addresses, by group
@@ -96,14 +96,16 @@ class Needs:
             self._add(vs, keys)
         if any(not has_port(key) for key in self.proxied):
             self._exclude_whole_addresses(key for _, keys in services for key in keys)
+        # The FULLNAT servers at which one port is reached through several virtual addresses or ports.
         self.shared = shared_servers.find(services) if in_ipvs and self.translated else set()
 
     def _add(self, vs: VirtualServer, keys: list[ServiceKey]) -> None:
+        """Sort the services `keys` of one virtual server. A key by firewall mark has the protocol None."""
         methods = {server.forwarding for server in vs.real_servers}
         is_fullnat = Forwarding.FNAT in methods and vs.local_address_group is not None
         if is_fullnat or not self._in_ipvs:
             self.translated += keys
-            if methods - OWN_PORT:
+            if methods - OWN_PORT:  # OWN_PORT is NAT and FULLNAT, so this leaves DR and TUN
                 self._mixed.update(keys)
         elif methods and not methods & OWN_PORT:
             self.direct += keys
