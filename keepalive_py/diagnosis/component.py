@@ -127,15 +127,11 @@ class Diagnosis(Component):
         self._counters_pace = Pace(ROUTINE, share=CPU_SHARE, interval=0)
         # The state of the monitors "forwarding" and "DPVS".
         self._translated_families: set[Family] = set()  # that need forwarding
-        self._conditions: Conditions | None = None
-        self._evaluated_config: Config | None = (
-            None  # the configuration that was evaluated under `_conditions`
-        )
+        self._conditions: Conditions | None = None  # the faults of the node at the last evaluation
+        self._evaluated_config: Config | None = None  # the one that was evaluated under `_conditions`
         self._dpvs: DpvsWatch | None = None
-        # The state of the monitor "network".
-        self._batch_problems: dict[
-            int, list[Problem]
-        ] = {}  # by the index of the first virtual server of a batch
+        # The state of the monitor "network". A batch is named by the index of its first virtual server.
+        self._batch_problems: dict[int, list[Problem]] = {}
         self._next_batch = 0
         self._served: Served | None = None  # created with the first problem that clients could refute
         # The state of the monitor "connections".
@@ -396,6 +392,7 @@ class Diagnosis(Component):
         return cost
 
     async def _watch_refusals(self, table: Table, owned: frozenset[ServiceKey]) -> None:
+        """Find the servers that may be refusing their clients, and then follow their counters."""
         if self._suspects_pace.is_due:
             _, cost = await self._in_thread(
                 lambda: self._refusals.find_suspects(table, self._tracker, owned.__contains__)
@@ -494,6 +491,7 @@ def _inspect(config: Config, start: int, dataplane: str, served: Collection[str]
 
 
 def _gets_clients(table: Table, members: Iterable[Member]) -> bool:
+    """Return whether any of these servers has a weight above 0 in its service."""
     destinations = (table[key].destinations.get(server) for key, server in members)
     return any(destination is not None and destination.weight for destination in destinations)
 

@@ -22,9 +22,7 @@ from keepalive_py.net import Endpoint
 from keepalive_py.plan.table import ServiceEntry
 from keepalive_py.wire.tcp import RST
 
-ROTATING_SCHEDULERS: Final = frozenset(
-    ("rr", "wrr", "lc", "wlc")
-)  # schedulers that soon give each server a turn
+ROTATING_SCHEDULERS: Final = frozenset(("rr", "wrr", "lc", "wlc"))  # these soon give each server a turn
 SMALL_POOL: Final = 8  # servers
 # A server counts as hidden after this many connections without data. Fewer could be chance.
 MISSED_TURNS: Final = 3
@@ -129,6 +127,7 @@ def _is_failing(connection: Connection) -> bool:
     if any(server.forwarding not in TRANSLATED for server in connection.service.servers):
         return False  # the answers of DR and TUN do not pass this node
     answers = filter(connection.is_right_answer, connection.answers)
+    # The server has sent only resets, or nothing at all.
     return all(answer.first.flags & RST for answer in answers)
 
 

@@ -63,7 +63,7 @@ class Evidence:
 
     def fails(self, result: TraceResult) -> bool:
         """Return whether a failure concerns the service, and not a client that is shut out on purpose."""
-        if not result.kind:
+        if not result.kind:  # only a failure has a kind
             return False
         # The pairs of client and server that have got past the point at which this connection has failed.
         working = {(other.client, other.server) for other in self.traced if _got_further(other, result)}
@@ -87,6 +87,7 @@ class Evidence:
     def _has_failed_repeatedly(
         self, result: TraceResult, working: Collection[tuple[Address, Server | None]]
     ) -> bool:
+        """Return whether several traced connections have failed at this server, and none works there."""
         failures = sum(other.server == result.server and bool(other.kind) for other in self.traced)
         return failures > 1 and all(server != result.server for _, server in working)
 
@@ -203,6 +204,7 @@ def _add_traced_findings(
         findings += result.findings
         seen_steps.update(finding.step for finding in result.findings)
         if result.failure is not None:
+            # A failure without a known cause is only a warning if an inferred finding explains it.
             is_critical = result in failures and (result.is_cause_known or not is_explained)
             findings.append(_with_severity(result.failure, is_critical=is_critical))
     return [
@@ -215,7 +217,7 @@ def _add_traced_findings(
 def _is_refuted(finding: Finding, locations: _Locations) -> bool:
     """Return whether watched clients disprove an inferred finding."""
     problem = finding.problem
-    if problem is None or finding.is_seen:
+    if problem is None or finding.is_seen:  # a client's own packets have shown it
         return False
     if problem.where in locations.answering and finding.step in (Step.ROUTE, Step.SERVER):
         return True

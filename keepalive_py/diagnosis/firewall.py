@@ -187,13 +187,15 @@ class Simulation:
         self.has_read_interface = False
 
     def drop(self, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
-        """See `dropping`."""
+        """Return what certainly drops a packet, of the chains with a priority below `before`."""
         for base in chains_at(self.ruleset, hook, packet):
             if base.priority < before and not base.is_nat:
                 outcomes = _Interpreter(self, base.table, packet).chain(base.name)
                 if not outcomes.may_accept and (base.policy == DROP or not outcomes.may_return):
+                    # A packet that reaches the end of the chain meets its policy, which has the handle 0.
                     return Drop(
-                        base, rule_name(base.table, base.name, 0) if outcomes.may_return else outcomes.rule
+                        base,
+                        rule_name(base.table, base.name, handle=0) if outcomes.may_return else outcomes.rule,
                     )
         return None
 
@@ -202,7 +204,7 @@ class Simulation:
         for base in chains_at(self.ruleset, hook, packet):
             outcomes = _Interpreter(self, base.table, packet, explores_all=True).chain(base.name)
             if outcomes.rule or (outcomes.may_return and base.policy == DROP):
-                return outcomes.rule or rule_name(base.table, base.name, 0)
+                return outcomes.rule or rule_name(base.table, base.name, handle=0)
         return ""
 
     def record_comparison(self, source: Address, register: Bytes, values: Sequence[bytes]) -> None:
@@ -231,6 +233,7 @@ class Simulation:
         is_in_order = all(byte.position == offset - start for offset, byte in source_bytes)
         if is_prefix_mask and is_in_order:
             # The test is of a prefix, so its result stays the same up to the next of the values.
+            # In a concatenation, `key[:start]` are the fields before the address, which must be equal too.
             key = bytes(byte or 0 for byte in register[: start + len(source_bytes)])
             index = bisect_left(values, key)
             if index == len(values) or not values[index].startswith(key[:start]):
@@ -355,6 +358,7 @@ class _Interpreter:
             return Verdict(DROP)
         if target in HARMLESS or (name == "objref" and nft.number_in(fields, "type") == OBJECT_COUNTER):
             return _Match.YES
+        # A `payload` with a source register writes to the packet.
         if name in DIVERTING or (name == "payload" and "sreg" in fields):
             return UNKNOWN_VERDICT
         if name in ("payload", "meta", "ct", "fib", "bitwise"):

@@ -49,7 +49,7 @@ class InstanceDoctor:
         self, config: Config, instances: Sequence[VrrpInstance], read_statuses: Callable[[], Statuses | None]
     ) -> None:
         """Raises OSError."""
-        self.gaps: list[str] = []
+        self.gaps: list[str] = []  # why steps that matter could not be examined
         self.balancing: set[Endpoint] = set()  # DR servers that have sent a connection back
         self._config = config
         self._instances = instances
@@ -142,7 +142,7 @@ class InstanceDoctor:
         An address that cannot be asked for is left out."""
         questions = list(self._questions(host))
         with contextlib.closing(Prober()) as prober:
-            prober.run((), 0, questions)
+            prober.run(probes=(), timeout=0, questions=questions)
             silent = [
                 question
                 for question in questions
@@ -150,7 +150,7 @@ class InstanceDoctor:
             ]
             # Ask once more, and wait longer, before an address counts as unanswered.
             if silent:
-                prober.run((), 0, silent)
+                prober.run(probes=(), timeout=0, questions=silent)
                 prober.listen(ANSWER_TIME)
         own_macs = {link.mac for link in host.links.values()}
         return {

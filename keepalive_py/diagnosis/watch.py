@@ -33,7 +33,12 @@ SYN_REPEAT_MARGIN: Final = 0.25
 
 @dataclass(slots=True)
 class Connection:
-    """The traces of one client's connection."""
+    """The traces of one client's connection.
+
+    `requests` are the client's packets, and `answers` the server's. In a trace, `first` has the headers as
+    the packet arrived, and `last` those after any translation. A packet `has_passed` if it has left this node
+    or has reached a local program.
+    """
 
     service: Service
     requests: list[Trace]
@@ -247,7 +252,7 @@ def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Co
         source = trace.first.source
         target = trace.first.target
         if trace.places == ["first_ingress"] and not trace.is_ended_by_rule:
-            continue  # a bridge, a VLAN or a flowtable has taken it
+            continue  # seen only at ingress: a bridge, a VLAN or a flowtable has taken it
         connection = by_request.get((source, target))
         if connection and _is_redispatched(trace, connection):
             connection.was_redispatched = True
