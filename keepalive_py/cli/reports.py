@@ -1,4 +1,8 @@
-"""The results of `config diff` and `config lint` as values, for the commands and the library."""
+"""The results of `config diff` and `config lint` as values, for the commands and the library.
+
+One file can serve several nodes through its `@ID` lines, so the functions take the result of each node by
+name.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +66,7 @@ def changes_between(pairs: Mapping[str, tuple[Config, Config]]) -> list[Change]:
     if len(changes) == 1:
         return changes.popitem()[1]
     nodes: dict[Change, list[str]] = {}
+    # OTHER_NODES stands for the nodes that no line names, and is listed last.
     for name in sorted(changes, key=lambda node: (node == OTHER_NODES, node)):
         for change in dict.fromkeys(changes[name]):
             nodes.setdefault(change, []).append(name)
@@ -108,6 +113,7 @@ def warnings_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
 
 def _warnings(reading: Reading) -> list[Diagnostic]:
     """Return the findings of lint for one node, with their positions in the template if there is one."""
+    # `written` is the parser's result, and `ready` the same after this host has examined scripts and keys.
     if reading.written.config is None or reading.ready.config is None:
         return []
     warnings = [*lint(reading.written.config), *_missing_functions(reading.ready.config)]

@@ -83,7 +83,7 @@ def bar(run: Mapping[str, Any], longest: float) -> str:
 
 def format_duration(seconds: float) -> str:
     """Format with the two largest units: 93784 as `1d 2h`, 75 as `1m 15s`."""
-    if isinstance(seconds, Missing):
+    if isinstance(seconds, Missing):  # the daemon's reply lacks the field; this prints as `?`
         return str(seconds)
     rest = int(seconds)
     parts: list[str] = []

@@ -156,13 +156,18 @@ class Configurations(Protocol):
     async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
         """Reload, and return the new status and whether the reload has finished.
 
-        `resources.config` describes the flags.
+        - `confirm`: reload in spite of the reasons for which the last reload was refused.
+        - `keep_rollback`: refuse files that an operator has rolled back.
+        - `keep_holds`: refuse the files after an edit was undone, even if they have changed since.
         """
 
     async def try_files(
         self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False
     ) -> Json:
-        """Reload, and roll back if clients are worse off within `seconds`. The result is that of `apply`."""
+        """Reload, and roll back if clients are worse off within `seconds`. The result is that of `apply`.
+
+        `accept` tolerates the effects for which the same edit has failed a trial before.
+        """
 
     async def refusal_of_files(self) -> str:
         """Return why a trial would not apply the files now, or "". Damaged files are put on hold."""

@@ -305,6 +305,7 @@ class Daemon(Faults, Expectations):
             for link in self.network.links_with(address):
                 if link in states:
                     return states[link]
+            # `word` gives a string that also equals the former name of this state.
             return word("not_announced", VIP_STATES)
 
         return {str(address): state_of(address) for address in task.vips.policies}
@@ -346,11 +347,13 @@ class Daemon(Faults, Expectations):
                 self.environment.booted_at = asyncio.get_running_loop().time()
             self.runtime = self.runtime.successor(self.environment)
         self._was_started = True
+        # Called for its effect: it replaces the loop's `run_in_executor` with that of the test kit.
         Threads.of(asyncio.get_running_loop())
         await self._run(self.runtime.begin())
         self._is_running = True
         if self.environment.clock is not None:
             self.environment.clock.busy.append(self._pending_work)
+            # This is the test's task. The clock fails it if it sleeps while nothing advances the time.
             self.environment.clock.driver = asyncio.current_task()
 
     @property
@@ -424,7 +427,7 @@ class Daemon(Faults, Expectations):
         wanted_server = canonical(server)
         self.environment.names.require(wanted_service, wanted_server, None)
         self._record_action(f"{action} {server}" + ("" if weight is None else f" {weight}"))
-        requests = OverrideRequests(self.balancer, None)
+        requests = OverrideRequests(self.balancer, membership=None)
         request = requests.delete if action == "enable" else requests.create
         fields = {
             "action": action,
