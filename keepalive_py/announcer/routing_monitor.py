@@ -88,7 +88,7 @@ class RoutingMonitor:
         self.client = None if daemon is None else open_client(daemon)
         self.sessions: dict[str, Session] = {}
         self.exports: Exports = {}
-        self.own_sessions = OwnSessions(block)
+        self.own_sessions = OwnSessions(block)  # knows which sessions should carry each route
         self._block = block
         self._reporter = reporter
         self._clock = clock
@@ -253,6 +253,7 @@ class RoutingMonitor:
             name: [route for route in routes if isinstance(route, Network) and route.prefixlen]
             for name, routes in exports.items()
         }
+        # For each route, whether it should be exported.
         wanted = self._get_announcement().exports(frozenset().union(*exports.values()))
         self.own_sessions.note(wanted, self.sessions, exports)
         for session in sessions:
@@ -310,8 +311,8 @@ class RoutingMonitor:
         for fault in faults:
             names = self.own_sessions.of(fault.address)
             sending = [name for name in names if fault.address in self.exports.get(name, ())]
-            is_everywhere = all((fault.address, name) in faulty for name in sending)
-            if fault.session in names and (is_everywhere or self.own_sessions.is_named(fault.session)):
+            is_faulty_everywhere = all((fault.address, name) in faulty for name in sending)
+            if fault.session in names and (is_faulty_everywhere or self.own_sessions.is_named(fault.session)):
                 certain.add(fault)
         return frozenset(certain)
 
@@ -345,6 +346,7 @@ class RoutingMonitor:
                 yield Problem("export_mismatch", what, str(mismatch), "", remedy, Severity.CRITICAL)
             else:
                 what = "the routing daemon does not export what the node announces"
+                # Whether this is a local route, in a file that the operator writes.
                 lacks_lines = file_remedy == OWN_FILE_REMEDY and mismatch.address not in vips
                 remedy = LOCAL_ROUTES_REMEDY if lacks_lines else file_remedy
                 if mismatch.kind is MismatchKind.NOT_EXPORTED and not self._block.peers:

@@ -53,7 +53,7 @@ class LocalVersion:
     def __init__(self, state: StateDirectory, cluster: str) -> None:
         self.running: Version | None = None
         self.trial: Trial | None = None
-        self.failed: Version | None = None  # the last version that failed here; `failure` has the reason
+        self.failed: Version | None = None  # the last version that failed here, with the reason
         self.edit = ""  # the path of a copy of an unpublished edit that a version has replaced
         self.published_digest = ""  # the digest of the text that this node published last
         # The newest version of the cluster. It is not saved, but its texts are kept, because after a restore
@@ -76,6 +76,7 @@ class LocalVersion:
             return None
         number = typed(saved["version"], int)
         trial = _parse_trial(saved["trial"]) if saved.get("trial") else None
+        # `parse_version` ignores its first argument. Without the record `running`, only the number is known.
         running = parse_version("", saved.get("running") or {"number": number}) if number else None
         failed = parse_version("", saved["failed"]) if saved.get("failed") else None
         edit = typed(saved.get("edit", ""), str)
@@ -104,6 +105,7 @@ class LocalVersion:
             if trial:
                 needed |= {trial.previous, trial.version.digest}
             for version in filter(None, (running, self.newest)):
+                # `good_digest` is that of the last version that all nodes had taken before this one.
                 needed |= {version.digest, version.good_digest}
             await asyncio.to_thread(self._write, value, contents, needed)
 

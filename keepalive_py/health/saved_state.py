@@ -59,6 +59,7 @@ def _encode_server(server: ServerState, offset: float, due: Due) -> Json:
         saved["ramp_since"] = round(server.ramp_since + offset, 3)
     if server.finishing_since is not None:
         saved["finishing_since"] = round(server.finishing_since + offset, 3)
+    # Only a member of a dynamic pool has a `source`.
     if server.last_down_at is not None and server.rs.source:
         saved["last_down_at"] = round(server.last_down_at + offset, 3)
     if server.penalty:
@@ -161,7 +162,7 @@ class _SavedServer:
     since: float
     kept_despite_failure: bool
     suppressed: bool
-    ramp_since: float | None
+    ramp_since: float | None  # the beginning of its slow start
     penalty: float
     penalty_at: float
     checks: tuple[_SavedCheck, ...]
@@ -250,13 +251,14 @@ class SavedState:
             # The new check may be the edited form of the failing one, so it starts down, as in a reload.
             elif lost_failing_check:
                 checker.replace_failing()
-        server.put(server.checkers)
+        server.put(server.checkers)  # recomputes its weight and its number of failed checks
         server.since = min(now, saved.since)
         server.kept_despite_failure = saved.kept_despite_failure and not server.alive
         server.suppressed = saved.suppressed
         server.ramp_since = None if saved.ramp_since is None else min(now, saved.ramp_since)
         server.penalty = saved.penalty
         server.penalty_at = min(now, saved.penalty_at)
+        # A failed member of a dynamic pool is finishing: it stays at weight 0 until its connections end.
         if saved.finishing_since is not None and server.rs.source and not server.alive:
             server.finishing_since = min(now, saved.finishing_since)
         if saved.last_down_at is not None:

@@ -63,7 +63,8 @@ def _reason_to_leave_out(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -
         return "the virtual server itself"
     if endpoint.port == 0:
         return "without a port"
-    # Only NAT and full NAT can send packets to another port than that of the pool.
+    # An SRV record names its own port. Only NAT and FULLNAT can send packets to another port than that of the
+    # virtual server, which `pool.endpoint` has inherited.
     if pool.has_srv_records and pool.endpoint.port and not can_have(pool, endpoint):
         return f"{pool.forwarding.value} cannot change the port"
     return ""
