@@ -64,8 +64,8 @@ COUNT_TIME: Final = 86400  # for which an idle counter is kept
 CLIENT_TIME: Final = 60  # for which a client is known to be answered
 ACK_TIME: Final = 5  # for which the end of a handshake is awaited
 HOLD_TIME: Final = 1.5
-PASS_TIME: Final = 8
-EXEMPT_TIME: Final = 0.5
+PASS_TIME: Final = 8  # for which a connection is not held back a second time
+EXEMPT_TIME: Final = 0.5  # for which refusals pass after a SYN to a service without `redispatch`
 HEARTBEAT_TIME: Final = 1
 MAX_CLIENTS: Final = 4096
 MAX_CONNECTIONS: Final = 1 << 16
@@ -94,7 +94,8 @@ ANY_PORT: Final = "_any"
 BY_RESET: Final = ""
 BY_ICMP: Final = "icmp_"
 
-Names = Mapping[Way, Collection[bytes]]  # see `targets.names_of`
+# The servers of each way. A name is the packed address, followed by the port unless clients choose it.
+Names = Mapping[Way, Collection[bytes]]
 
 
 class RequestHook(enum.StrEnum):
@@ -128,7 +129,7 @@ class Packet(NamedTuple):
     """The fields of one kind of packet, and what it must `match` to have them."""
 
     match: bytes
-    target: tuple[Field, ...]  # the key of a `Target`
+    target: tuple[Field, ...]  # server's address, virtual address (only with DR and TUN), port
     client: tuple[Field, Field]
     flags: Field = rule.TCP_FLAGS
 
@@ -148,6 +149,7 @@ def table(
     _count_arrivals(built, services, options, _note_exempt_clients(built, exempt))
     forward = list[bytes]()
     leave = list[bytes]()
+    # Only NAT sees the server's answers. DR and TUN need the client's ACK, so they allow no early accept.
     output = [NO_SYN_OR_RST + ACCEPT] if all(way.sees_answers for way in servers) else []
     for way in sorted(servers, key=lambda way: (not way.sees_answers, way.name)):
         rules = _WayRules(built, way, servers[way], options)

@@ -170,7 +170,7 @@ class AdvertRefused:
     address: str
     reason: str
     is_master: bool
-    error: str = ""  # see RefusedAdvert
+    error: str = ""  # the kind of the refusal, by which the SNMP MIBs count it
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +196,8 @@ class Dump:
 
     status: Status
     links: tuple[Mapping[str, Any], ...]
-    routes: frozenset[tuple[str | None, str]] = frozenset()  # see `set_routes`
+    # Our routes and rules in the kernel, each with its instance (None if static) and its text.
+    routes: frozenset[tuple[str | None, str]] = frozenset()
     errors: Mapping[str, int] = field(default_factory=dict)  # refused adverts by their kind
 
 

@@ -204,20 +204,27 @@ _NO_HEADER = b"\0" * 4
 
 def _save_layout(raw: memoryview | bytes, start: int, size: int, offsets: dict[int, int]) -> None:
     """Save where an entry of this size has its status, timeout and state."""
-    status, timeout, protocol = (offsets.get(kind, 0) for kind in (_STATUS, _TIMEOUT, _PROTOINFO))
+    status_at, timeout_at, protoinfo_at = (offsets.get(kind, 0) for kind in (_STATUS, _TIMEOUT, _PROTOINFO))
     # The format below needs the attributes in this order. Any other entry is not cached.
-    if not 0 < status < timeout or (protocol and not timeout < protocol < size - _STATE_OFFSET):
+    if not 0 < status_at < timeout_at or (
+        protoinfo_at and not timeout_at < protoinfo_at < size - _STATE_OFFSET
+    ):
         return
     # For each of the three attributes: skip to it, and take its header and its value.
-    form = f">{status}x4sI{timeout - status - 8}x4sI"
-    if protocol:
-        form += f"{protocol - timeout - 8}x4s8xB"
+    form = f">{status_at}x4sI{timeout_at - status_at - 8}x4sI"
+    if protoinfo_at:
+        form += f"{protoinfo_at - timeout_at - 8}x4s8xB"
 
     def header_at(offset: int) -> bytes:
         return bytes(raw[start + offset : start + offset + 4]) if offset else _NO_HEADER
 
     if len(_layouts) < _MAX_LAYOUTS:
-        _layouts[size] = (struct.Struct(form), header_at(status), header_at(timeout), header_at(protocol))
+        _layouts[size] = (
+            struct.Struct(form),
+            header_at(status_at),
+            header_at(timeout_at),
+            header_at(protoinfo_at),
+        )
 
 
 def _decode_known_layout(raw: memoryview | bytes, start: int, size: int) -> tuple[int, int, int] | None:
