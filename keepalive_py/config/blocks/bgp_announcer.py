@@ -111,13 +111,13 @@ class RuleKind(Kind):
     def parse(self, line: LogicalLine) -> QuorumRule:
         word = first_argument(line, self.name)
         if word == "auto":
-            return QuorumRule(None)
+            return QuorumRule(at_least=None)
         if word == "all":
             return QuorumRule(at_least=0)
         if word == "any":
             return QuorumRule(at_least=1)
         if word == "at_least":
-            return QuorumRule(Integer(1, 65535).read(line.text(2) or "", 2))
+            return QuorumRule(Integer(1, 65535).read(line.text(2) or "", word=2))
         raise BadValue(f"`{word}` is not a rule", expected=self.name, code="unknown-choice")
 
 
@@ -147,9 +147,9 @@ class ServiceNameKind(Kind):
         word = first_argument(line, self.name).lower()
         number = line.text(2) or ""
         if word == "fwmark":
-            return ServiceName(fwmark=Integer(1).read(number, 2))
+            return ServiceName(fwmark=Integer(1).read(number, word=2))
         if word in PROTOCOLS:
-            return ServiceName(PROTOCOLS[word], Integer(0, 65535).read(number, 2))
+            return ServiceName(PROTOCOLS[word], Integer(0, 65535).read(number, word=2))
         raise BadValue(f"`{word}` is no service", expected=self.name, code="unknown-choice")
 
 
@@ -321,7 +321,7 @@ class BgpAnnouncer:
     rule: QuorumRule = keyword(
         "rule",
         RuleKind(),
-        default=QuorumRule(None),
+        default=QuorumRule(at_least=None),
         doc="How many services of an address must have their quorum for the address to be announced: `all`, "
         "`any` or `at_least N`. With `auto`, the address is announced while all services that share one "
         "`name` have their quorum. Failing this, `auto` announces it as the last resort (with a low "

@@ -96,8 +96,9 @@ class ServiceHead(Kind):
             raise MissingValue(f"{line.keyword} {word}", "a number" if word == "fwmark" else "a name")
         if word == "group":
             return Service(group=text)
+        # A BadValue can carry a substitute for the faulty word. `used_as` turns that into a `Service` too.
         with used_as(lambda mark: Service(fwmark=mark)):
-            return Service(fwmark=FWMARK.read(text, 2))
+            return Service(fwmark=FWMARK.read(text, word=2))
 
     def _address(self, line: LogicalLine) -> Service:
         with used_as(Service):
@@ -437,6 +438,7 @@ class VirtualServer(
         """Tell whether all its traffic is UDP. A fwmark, also among `members`, can stand for any protocol."""
         return self.protocol is Protocol.UDP and not self.fwmark and not any(line.fwmark for line in members)
 
+    # The settings whose keywords have no field of their own, for the tools that print a configuration.
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         for name, bit in PLAIN_FLAGS.items():
             if self.scheduler_flags & bit:

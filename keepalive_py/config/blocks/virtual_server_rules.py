@@ -153,7 +153,7 @@ def _build_servers(
     otherwise built like any other draft. Duplicates were dropped before, but repairing the ports can make two
     endpoints equal, so they are looked for again."""
     servers: dict[Endpoint, RealServer] = {}
-    copies.use_settings(service)
+    copies.use_settings(service)  # forgets the servers that have inherited other settings
     for parsed in drafts:
         if isinstance(parsed, RepeatedServer):
             copy = copies.copy(parsed)
@@ -171,6 +171,7 @@ def _build_servers(
             summary = f"{draft.title} is {server.endpoint}, like one above: left out"
             draft.warn("duplicate", summary, note, drops_block=True)
         servers.setdefault(server.endpoint, server)
+        # Only a server without diagnostics may be copied, because a copy would not repeat them.
         if isinstance(parsed, RepeatedServer) and draft.diagnostics.count == count_before:
             copies.add(parsed.template, server)
     return list(servers.values())

@@ -251,7 +251,7 @@ def shown(value: Any) -> str:
 
 
 def _format_block(value: Any) -> str:
-    """Format the settings that differ from the default, as KEYWORD=VALUE."""
+    """Format the settings that differ from the default, as FIELD=VALUE."""
     parts = []
     for field in dataclasses.fields(value):
         current = getattr(value, field.name)
@@ -352,7 +352,7 @@ def _diff_service(old: VirtualServer, new: VirtualServer, path: ConfigPath) -> I
     yield from _diff_fields(old, new, path, skip=("real_servers", "protocol", "endpoint", "fwmark", "group"))
 
     def server_path(server: RealServer) -> ConfigPath:
-        if server.is_pattern:
+        if server.is_pattern:  # a `dns_pool`
             return (*path, f"{server.block_name} {server.label}")
         return (*path, f"{server.block_name} {server.endpoint.address} {server.endpoint.port}")
 

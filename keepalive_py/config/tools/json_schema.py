@@ -58,6 +58,7 @@ def _block_schema(grammar: Grammar, blocks: dict[str, Json]) -> Json:
     # `grammar.keywords` has an entry for each alias too. The inner dict leaves one entry for each keyword.
     for keyword in {keyword.name: keyword for keyword in grammar.keywords.values()}.values():
         properties[keyword.name] = _keyword_schema(keyword, grammar, blocks)
+    # The former names of renamed keywords stay valid.
     for former, present in KEYWORDS.get(grammar.title, {}).items():
         properties[former] = {**properties[present], "deprecated": True}
     return {"type": "object", "additionalProperties": False, "properties": properties}
@@ -131,7 +132,7 @@ def as_plain(config: Config) -> Json:
     for keyword in extra_keywords.values():
         if hasattr(config.global_defs, keyword.into):
             values.setdefault(
-                keyword.name, _setting_to_json(keyword, getattr(config.global_defs, keyword.into), None)
+                keyword.name, _setting_to_json(keyword, getattr(config.global_defs, keyword.into), owner=None)
             )
     values["virtual_server"] = [
         {HEAD: ServiceHead().write(Service(vs.endpoint, vs.fwmark, vs.group)), **_block_to_json(vs)}
@@ -200,6 +201,7 @@ def _block_to_json(block: Any, omitted: Collection[str] = ()) -> Json:
     """Convert a block to a JSON object, without the `omitted` keywords."""
     values: Json = {}
     fields = {field.name for field in dataclasses.fields(block)}
+    # `WITHOUT` names the keywords of its base classes that a block does not have.
     without = (*getattr(type(block), "WITHOUT", ()), *omitted)
     for keyword in keywords_of(type(block)):
         if (
@@ -248,6 +250,7 @@ def _add_checks(values: Json, checks: Iterable[CheckConfig]) -> None:
 
 
 def _setting_to_json(keyword: Keyword, value: Any, owner: Any) -> Any:
+    """Convert the value of one keyword. `owner` is the block that has it. A result of None is left out."""
     kind = keyword.kind.kind if isinstance(keyword.kind, LogOnly) else keyword.kind
     if value is None:
         return None
