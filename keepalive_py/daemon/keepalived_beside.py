@@ -32,7 +32,7 @@ VRRP_SOCKET: Final = re.compile(r"^ *\d+: \w+:0070 .* 0 +(\d+) \d+ \w+ \d+$", re
 class KeepalivedBeside(Component):
     """The component that looks for such a keepalived, and then turns our VRRP off.
 
-    It does nothing if `is_on_host` is False.
+    It does nothing if `is_on_host` is False, which means that the dataplane is only in memory.
     """
 
     name: ClassVar[str] = "keepalived beside"

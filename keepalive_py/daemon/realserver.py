@@ -76,7 +76,8 @@ class RealServer:
         elif not block.listen:
             log.event("toa has no listen address: load balancers cannot check the modules")
         if self.watch is not None:
-            self.watch.configure(ready.watched, ready.begun, ready.files)
+            # A file that has changed or vanished since the reading began causes another reload.
+            self.watch.configure(ready.watched, read=ready.begun, files=ready.files)
             self.watch.on_applied(ready.files)
         await self.modules.configure(ready.config)
         await self.agent.listen(() if block is None else block.listen)

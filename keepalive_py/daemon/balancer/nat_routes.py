@@ -73,6 +73,8 @@ class NatRoutes(Component):
     async def follow_pools(self, change: PoolChange) -> None:
         if not self._is_needed:
             return
+        # `change.before` and `change.after` have only the virtual servers whose pools have changed. The whole
+        # configuration is examined only if one of their servers has gone from NAT to DR.
         before, _ = _compare((), change.before)
         after, addresses = _compare(before, change.after)
         if addresses:

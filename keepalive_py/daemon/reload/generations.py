@@ -28,7 +28,8 @@ NAME: Final = re.compile(r"(\d{1,15})\.json")
 class Generation:
     """The description of a configuration that ran.
 
-    `applied_at` is Unix time. `origin` is "files", or "generation N" if it repeats an older one.
+    `applied_at` is Unix time. `origin` is "files", or "generation N" if it repeats an older one. `services`
+    and `servers` are counts.
     """
 
     number: int
@@ -125,6 +126,7 @@ class Generations:
         if digest == capture.digest != generation.digest:
             return False
         saved = self.texts(generation.number)
+        # Only a configuration that was rendered from a template has `inputs`.
         if saved is None or (saved.inputs is None) != (capture.inputs is None):
             return False
         return saved.digest_without_pools(state) == digest

@@ -105,8 +105,8 @@ def validate_reload(
 ) -> Validation:
     """Tell whether `new` may replace `running`. If nothing runs, every loss counts as new.
 
-    - `caller_reasons` are the reasons that the caller has found: those from holds (`holds`) and from
-      components.
+    - `caller_reasons` are the reasons that the caller has found: the objections of components, and *holds*,
+      which keep files from running again after a rollback or a failed trial.
     - `shown` are the reasons of the last refusal. `is_confirmed` accepts only these, or all if `shown` is
       None.
     - With `is_start` a new process will run the configuration, so any setting can change.
@@ -264,7 +264,10 @@ def _new_errors(running: LoadedConfig, new: LoadedConfig) -> list[str]:
 
 
 def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
-    """Yield what `new` would lose and `running` does not, the likeliest cause first."""
+    """Yield what `new` would lose and `running` does not, the likeliest cause first.
+
+    The errors come first, and again among all losses. The caller removes the duplicates.
+    """
     assert running.config is not None
     assert new.config is not None
     losses = new_losses(running.diagnostics, new.diagnostics)

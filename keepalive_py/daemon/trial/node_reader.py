@@ -44,7 +44,11 @@ def compare(
     clients: Mapping[ServiceKey, Collection[Address]],
     unaffected: Collection[ServiceKey] = (),
 ) -> Changes:
-    """Return what the edit changes. This takes long for a large configuration, so call it in a thread."""
+    """Return what the edit changes. This takes long for a large configuration, so call it in a thread.
+
+    `clients` are the recent clients of each service. The `unaffected` services are left out: the edit does
+    not concern them, even if their pools have changed meanwhile.
+    """
     changed = new.changed_since(old).difference(unaffected)
     access_lists = {key for key in changed if new.access_lists(key) != old.access_lists(key)}
     denied = {}
@@ -157,6 +161,7 @@ class ServiceReader:
 
 
 def _is_up(state: ServiceState) -> bool:
+    # A service is `closed` while its access list cannot be installed.
     return state.is_up and state.usable > 0 and not state.closed
 
 

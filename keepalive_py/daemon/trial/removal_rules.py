@@ -18,10 +18,9 @@ from keepalive_py.problem import Problem
 
 
 def evaluate_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
-
-    added: dict[
-        object, list[ServiceKey]
-    ] = {}  # the new services, by their name and by their `_server_identities`
+    """Yield one finding for each removed service."""
+    # The new services, each listed under its name and under the `_server_identities` of all its servers.
+    added: dict[object, list[ServiceKey]] = {}
     for key, service in after.services.items():
         if key not in before.services:
             added.setdefault(service.name, []).append(key)
