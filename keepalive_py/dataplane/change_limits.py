@@ -47,7 +47,9 @@ def broken_promise(override: Override, vs: VirtualServer, forwarder: str) -> str
     if override.action is Action.WEIGHT:
         return RESETS if vs.persistence_timeout and not override.weight else ""
     if override.action is Action.DISABLE:
+        # A disable should end the open connections, which DPVS does only in a persistent service.
         return "" if vs.persistence_timeout else KEEPS_CONNECTIONS
+    # What remains is a drain. It should move flows of UDP, and leave other connections open.
     if vs.protocol is Protocol.UDP:
         return "" if vs.persistence_timeout else KEEPS_FLOWS
     return RESETS if vs.persistence_timeout else ""

@@ -123,6 +123,7 @@ class KernelSettings(Component):
         }
 
     def _save(self) -> None:
+        """Write the record of the original values, if it has been loaded and has changed since."""
         before = self._saved
         self._saved = self._originals()
         if before not in (None, self._saved):
@@ -163,7 +164,8 @@ class KernelSettings(Component):
         self.sync_daemon = daemon
         self._has_inherited_daemon = False
         if self.dataplane.name == IPVS:
-            # If no settings are required, the originals are restored.
+            # `require` takes a function that returns the settings. `dict` returns none, which restores the
+            # originals.
             self._sysctls.require(self._sync_sysctls if daemon else dict)
             self._sysctls.watch()
         self._save()

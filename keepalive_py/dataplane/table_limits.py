@@ -46,8 +46,8 @@ def takes_no_server(vs: VirtualServer, slot: Slot, forwarder: str) -> bool:
 
 
 def _servers_in(slot: Slot, servers: list[Destination], forwarder: str) -> list[Destination]:
-    """Return those that the daemon would try to add to this service."""
-    actual_slot = slot.on(forwarder)
+    """Return the servers that the daemon would try to add: those whose address family suits the service."""
+    actual_slot = slot.on(forwarder)  # without NAT64, unless the forwarder is DPVS
     return [server for server in servers if place_in(actual_slot, server.endpoint, server.forwarding)]
 
 
@@ -71,7 +71,7 @@ def _kind_of(rs: RealServer) -> tuple[int, tuple[Forwarding, int, int, int, Tunn
 def _refusal(forwarder: str, service: Service, server: Destination | None) -> str:
     """Return why the forwarder refuses the server, or without a server the service; "" if it does not."""
     if forwarder == NFTABLES:
-        return destination_refusal(server, {}) if server else service_refusal(service)
+        return destination_refusal(server, present={}) if server else service_refusal(service)
     # Whatever the encoder of that forwarder cannot express is what the forwarder lacks.
     try:
         if forwarder == DPVS:

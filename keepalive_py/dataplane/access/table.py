@@ -38,9 +38,8 @@ class AccessTables:
         self._in_use: list[_Table] = []
         self._wanted = Objects()
         self._last_write: tuple[Objects, bool] | None = None  # the arguments of the last `write`
-        self._changes_at_comparison: ChangeCount | None = (
-            None  # the foreign changes before the last comparison
-        )
+        # The count of foreign changes when `repair` last compared the main table. None forces a comparison.
+        self._changes_at_comparison: ChangeCount | None = None
         watch(self._main, namespace)
         watch(self._copy, namespace)
 
@@ -49,11 +48,13 @@ class AccessTables:
         self._copy.close()
 
     def write(self, wanted: Objects, *, may_own: bool = True) -> None:
+        """Write the main table, and with `may_own` the copy. If `wanted` has no chains, remove both."""
         if self._in_use and self._last_write == (wanted, may_own) and not self.may_differ():
             return
         self._last_write = None
         self._wanted = wanted
         self._changes_at_comparison = None
+        # The copy has `owner_flags` once we own it. `own` returns False on a kernel without owned tables.
         self.is_owned = bool(wanted.chains and may_own and (self._copy.owner_flags or self._copy.own()))
         if self.is_owned:
             self._in_use = [self._copy, self._main]
@@ -143,10 +144,13 @@ class _Table(NamedTable):
     def write(self, wanted: Objects) -> None:
         """Fill the new sets of clients, then change all else."""
         listing = self.listing(without_elements=CLIENT_SETS)
+        # `is_loaded`: another program has put its table in place of ours, as from a saved ruleset.
         if not listing.can_become(wanted) or listing.is_loaded:
             self._replace(wanted)
             listing = self.listing(without_elements=CLIENT_SETS)
         self._filled &= listing.sets.keys()
+        # `apply` below sends the difference between these two. The elements of the client sets are in
+        # neither, because the loop sends them first.
         last_transaction = Objects(wanted.chains, wanted.sets, dict(wanted.elements))
         in_kernel = Objects(sets=dict.fromkeys(listing.sets, Set(())))
         client_sets = [name for name in wanted.sets if name.startswith(CLIENT_SETS)]

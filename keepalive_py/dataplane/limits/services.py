@@ -1,4 +1,4 @@
-"""The limited services of a configuration. Pure."""
+"""Finds the virtual servers that limit their clients, for the nftables rules of the limits. Pure."""
 
 from __future__ import annotations
 
@@ -40,6 +40,7 @@ class LimitedService(NamedTuple):
 
     @property
     def is_proxied(self) -> bool:
+        """Whether the SYN proxy (`syn_proxy`) applies to the service."""
         return self.vs.syn_proxy and _is_fullnat(self.vs) and self.has(Protocol.TCP) and not self.has_mark
 
     @property
@@ -49,7 +50,7 @@ class LimitedService(NamedTuple):
 
     @property
     def has_direct_replies(self) -> bool:
-        """Whether a server has DR or TUN, whose connections only the list of IPVS has."""
+        """Whether a server has DR or TUN. Only IPVS, and not conntrack, knows its open connections."""
         return not _methods(self.vs) <= {Forwarding.NAT, Forwarding.FNAT}
 
     def rule_inputs(self) -> object:
@@ -61,6 +62,7 @@ class LimitedService(NamedTuple):
         return self._replace(vs=without_pool(self.vs)), self.is_proxied
 
     def has(self, protocol: Protocol) -> bool:
+        """Return whether it serves this protocol. A firewall mark (protocol None) can stand for any."""
         return any(key.protocol in (protocol, None) for key in self.keys)
 
 
@@ -85,7 +87,7 @@ def find_limited(config: Config, *, in_ipvs: bool) -> list[LimitedService]:
             number += 1
         numbers.add(number)
         taken.update(keys)
-        services.append(LimitedService(vs, number, keys, not in_ipvs or _is_fullnat(vs)))
+        services.append(LimitedService(vs, number, keys, is_tracked=not in_ipvs or _is_fullnat(vs)))
     return services
 
 

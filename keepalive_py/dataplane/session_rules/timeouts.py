@@ -104,8 +104,12 @@ def table(
     limits: Mapping[ServiceKey, int],
     redispatched: Collection[ServiceKey] = (),
 ) -> Objects:
-    """Return the table. `limits` has one of SHORT_TIMEOUTS for each service that is under pressure. The
-    unanswered SYNs of the `redispatched` services expire early."""
+    """Return the table for the `translated` and the `direct` services.
+
+    `policies` are the usual timeouts of the translated services, one for each protocol. `limits` has one of
+    SHORT_TIMEOUTS for each service that is under pressure. The unanswered SYNs of the `redispatched` services
+    expire early.
+    """
     built = Objects()
     protocols = [policy.protocol for policy in policies]
     keys = [key for key in translated if key.protocol is None or key.protocol in protocols]
@@ -162,6 +166,10 @@ def _add_translated(
 
 
 def _early_expiry_rules(built: Objects, policies: Sequence[Timeouts]) -> list[bytes]:
+    """Return the rules that let the first two entries of an unanswered connection expire early.
+
+    The client's repeated SYN then creates a new entry, for which a server is chosen again.
+    """
     (tcp,) = (policy for policy in policies if policy.protocol == Protocol.TCP)
     first = apply(built, _with_syn_timeout(tcp, syn_timeouts.FIRST_TIMEOUT))
     second = apply(built, _with_syn_timeout(tcp, syn_timeouts.SECOND_TIMEOUT))
