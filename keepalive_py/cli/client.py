@@ -99,6 +99,7 @@ class Client:
             data = data.replace(b"keepalive-ctl config ", b"keepalive-ctl --checks-only config ")
         if response.headers.get_content_type() == "application/json":
             reply = decode_reply(data)
+            # An older daemon sends some fields under their former names. Add the present names.
             aliases.shape_of(resource).add_present(reply)
             return reply
         return data.decode("utf-8", "replace")

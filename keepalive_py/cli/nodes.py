@@ -141,14 +141,14 @@ def read_node(options: Options, *, tokens_only_warn: bool = False) -> Reading:
     `tokens_only_warn` makes errors in the tokens file warnings.
     """
     source = source_of(options)
-    written, _ = read_recorded(options, None, None, source)
+    written, _ = read_recorded(options, capture=None, known=None, files=source)
     ready = with_tokens(adapted(written, options), only_warns=tokens_only_warn)
     exposed = filter(None, map(exposure, ready.files))
     ready = replace(ready, remarks=(*ready.remarks, *exposed, *unread_side_file(options, ready.files)))
     place = source.place if isinstance(source, Rendered) else lambda span: span
     is_installed = options.checkout is None
     is_another_node = bool(written.named_ids) and node_of(options) != os.uname().nodename
-    return Reading(written, ready, place, is_installed and not is_another_node)
+    return Reading(written, ready, place, is_for_this_host=is_installed and not is_another_node)
 
 
 def read_nodes(options: Options, *, tokens_only_warn: bool = False) -> dict[str, Reading]:

@@ -150,12 +150,13 @@ def _insert_copies(
     renaming = _renaming(layout, original.head, head)
     overridden = overridden_by(layout, scope, settings)
     has_other_protocol = protocol not in (None, original.vs.protocol)
+    # `shared` are the blocks of the side file that extend other services too.
     for entry in (*scope.main, *scope.side, *scope.shared):
         protocol_lines = entry.named("protocol")
         extends_main_block = bool(scope.main) and entry not in scope.main
         if extends_main_block and head == original.head and not protocol_lines:
             continue  # without a `protocol` line, it also extends a copy with the same head
-        values = {}
+        values = {}  # the lines that get another value in the copy
         if protocol is not None and has_other_protocol:
             if not all(map(layout.is_editable, protocol_lines)) or not (protocol_lines or extends_main_block):
                 where = layout.position(entry.line.span)
@@ -199,7 +200,7 @@ def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> N
     name = _name_of(service)
     copied = [_server_name(entry) for entry in service.scope.first.named("real_server")]
     for server in servers:
-        add_server(node, server, name, copied[0] if copied else None, {})
+        add_server(node, server, name, like=copied[0] if copied else None, settings={})
     wanted = [parse_name(server) for server in servers]
     for server in copied:
         old = parse_name(server)

@@ -91,6 +91,7 @@ def _wrong_lines(diagnostics: Iterable[Diagnostic]) -> set[tuple[str, str]]:
     """
     lines = set()
     for shown in diagnostics:
+        # A closing "and N more" has examples of the diagnostics that it stands for in `omitted`.
         for diagnostic in (shown, *shown.omitted):
             if diagnostic.subject and diagnostic.code not in DIALECT_NOTES:
                 number = str(diagnostic.subject.line)
