@@ -137,6 +137,7 @@ class SpareNotifier:
         for (kind, name), (_, state, priority) in self.unhandled.items():
             commands = self.scripts.commands.get((kind, name), {})
             self._start(commands.get(state))
+            # The key "" has the general `notify` script, which gets the change as its arguments.
             self._start(commands.get(""), kind, name, state, str(priority))
         self.confirm(self._count)
 

@@ -88,6 +88,7 @@ class Firewall:
                 contextlib.closing(NamedTable(name, family=NFPROTO[family])) as table,
             ):
                 dropped = {
+                    # In LINK_LOCAL, the name of an interface follows the address.
                     key[: LENGTH[family]]
                     for set_name in (VIPS, LINK_LOCAL)
                     for key in table.elements(set_name)
@@ -149,6 +150,7 @@ def _title(name: str, family: Family) -> str:
 def _no_accept_table(family: Family, filters: Filters) -> Objects:
     """Return the table that drops packets from and to the addresses of `no_accept`."""
     table = Objects(sets={VIPS: Set((rule.SOURCE[family],))})
+    # Each address comes with the index of its interface and its prefix length.
     for index, packed, _ in filters.dropped:
         if len(packed) == LENGTH[family]:
             is_scoped = family is Family.INET6 and ip_address(packed).is_link_local

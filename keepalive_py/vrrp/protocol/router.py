@@ -41,7 +41,7 @@ class Host(Protocol):
         """Report a changed effective priority."""
 
     def log(self, router: VirtualRouter | None, text: str, *, detail: bool = False) -> None:
-        """Log a line about a router, or a whole line (None); with `detail` only if the log is detailed."""
+        """Log `text` about a router, or as it is if `router` is None. A `detail` needs a detailed log."""
 
 
 class VirtualRouter:
@@ -163,6 +163,7 @@ class VirtualRouter:
 
     def on_timer(self, now: float) -> None:
         """Do everything that is due."""
+        # After `missed_at`, this master has been silent for so long that a backup may have taken over.
         if now > self.as_master.missed_at:
             self.as_master.on_missed(now)
         if now >= self.as_master.gratuitous_at:

@@ -56,7 +56,10 @@ def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
 
 
 def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
-    """Tell whether another node has the addresses. None: this node cannot know, or not yet."""
+    """Tell whether another node has the addresses. None: this node cannot know, or not yet.
+
+    `starts_at` is the end of the startup delay, before which no router leaves INIT.
+    """
     router = port.router
     timeout = port.master_timeout()  # without an advert in this time, there is no other master
     if router.state is RouterState.MASTER:
@@ -130,6 +133,7 @@ def set_routes(interfaces: HostInterfaces) -> frozenset[tuple[str | None, str]]:
     for owner, owned in writer.layout.resources.items():
         instance = None if owner == STATIC else owner
         for route, item in owned.routes.items():
+            # `possible` has all routes that the kernel may have, even those whose change has failed.
             if route in writer.routes.possible and route not in writer.routes.failed:
                 routes.add((instance, item.text))
     return frozenset(routes)
