@@ -39,6 +39,8 @@ SEE_HISTORY: Final = "see `keepalive-ctl cluster config history`"
 class Publisher:
     """Writes new versions to etcd. Methods raise ApiError, EtcdError, OSError.
 
+    `path` is the shared file, and `switch` gives access to it and to the daemon's reloads. `keys` decodes the
+    newest version, `versions` is the history in etcd, and `local` is what this node has saved on its disk.
     `running_numbers` returns the numbers of the versions that the nodes run.
     """
 
@@ -80,6 +82,7 @@ class Publisher:
         async with self._publishing:
             # Note the base before the file is read: a version that arrives meanwhile is not the file's base.
             base = self._trials.base
+            # If a version has overwritten an unpublished edit, this is the path of the edit's copy.
             replaced_edit = self._local.edit
             content = await self._requested_content(number)
             draft = self._draft(content, by, request["reason"], at_once=request["at_once"])
@@ -103,6 +106,7 @@ class Publisher:
                 is_rollback = number and (is_forced_rollback or _is_recent_good_text(draft, newest))
                 if not is_rollback:
                     return version
+                # An undo of this rollback returns to the complete version that it replaces.
                 replaced = newest.number if newest is not None and newest.is_complete else 0
                 return replace(turns.as_rollback(version), replaces=replaced)
 
@@ -145,7 +149,15 @@ class Publisher:
             raise bad_request("no-file", "the cluster block names no `config_file`")
 
     def _draft(self, content: bytes, by: str, reason: str, *, at_once: bool) -> Version:
-        return Version(0, by, reason, round(time.time(), 3), self._node, at_once, digest=digest_of(content))
+        return Version(
+            number=0,
+            by=by,
+            reason=reason,
+            created_at=round(time.time(), 3),
+            node=self._node,
+            at_once=at_once,
+            digest=digest_of(content),
+        )
 
     async def _versions_with_same_text(self, draft: Version) -> list[Version]:
         return [version for version in await self._versions.all() if version.digest == draft.digest]

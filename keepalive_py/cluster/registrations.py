@@ -155,6 +155,7 @@ class Registrations:
             self._replay_from = followed + 1
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
+        """Apply the changed keys. With `is_complete`, `items` are all keys that etcd has."""
         time_slice = TimeSlice()
         if is_complete:
             self.keys.clear()
@@ -181,7 +182,7 @@ class Registrations:
             if text is not None and text != self.servers.get(name):
                 self.servers[name] = text
                 self._is_changed = True
-        elif name in self.servers:
+        elif name in self.servers:  # deleted: an expiry, unless `_check_leases` finds its lease alive
             self._expired[name] = None
             if item.previous is not None:
                 self._unchecked_leases[name] = item.previous.lease
@@ -338,7 +339,7 @@ def endpoint_of(name: str) -> str:
 
 def is_deregistration(item: Item) -> bool:
     """Return whether a change is a deletion that does not come from the end of a lease."""
-    before = item.previous
+    before = item.previous  # set only for a deletion
     if before is None:
         return False
     with contextlib.suppress(Unreadable):
