@@ -1,4 +1,4 @@
-"""The known modules: their names, option layouts and counters. No I/O.
+"""The known TOA kernel modules, which give a real server the client's address from a TCP option. No I/O.
 
 | flavour | module | option | reads | counters | parameter |
 |---|---|---|---|---|---|
@@ -108,6 +108,7 @@ def as_loaded(module: Wanted, parameters: Mapping[str, str | None]) -> Wanted:
 
 
 def _kind_from_parameters(module: ToaModule, flavour: Flavour) -> int:
+    """Return the number (*kind*) of the TCP option that the configured parameters set, or 0."""
     for parameter in module.parameters:
         if parameter.name == flavour.kind_parameter and parameter.value.isdecimal():
             return int(parameter.value) & 0xFF

@@ -1,4 +1,8 @@
-"""The state of a module: its configuration, the loaded module, test results and counters."""
+"""The state of a TOA module: its configuration, the loaded module, test results and counters.
+
+Such a kernel module, or our eBPF program in its place, reads the client's address from a TCP option. It is
+tested with each of its *layouts*, the formats of that option. A module without layouts cannot be tested.
+"""
 
 from __future__ import annotations
 
@@ -134,7 +138,7 @@ def inspect(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
     return ModuleState(
         wanted,
         loaded,
-        wanted.name in ours.read(),
+        loaded_by_us=wanted.name in ours.read(),
         error=error,
         counters=_counters(wanted.statistics),
         program_attached=_has_program(),
@@ -148,7 +152,11 @@ def _inspect_program(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
     except (KeepaliveError, OSError) as error:
         return ModuleState(wanted, None, error=f"cannot look for the eBPF program: {error}")
     return ModuleState(
-        wanted, loaded, wanted.name in ours.read(), counters=counters, program_attached=loaded is not None
+        wanted,
+        loaded,
+        loaded_by_us=wanted.name in ours.read(),
+        counters=counters,
+        program_attached=loaded is not None,
     )
 
 

@@ -1,6 +1,6 @@
-"""Tests the modules with a handshake that carries the option, in a network namespace of its own.
+"""Tests whether this host's TOA modules give applications the client address from a TCP option.
 
-A socket listens on the loopback of the namespace, and `Client` of wire/tcp.py connects to it over a raw
+A socket listens on the loopback of a new network namespace, and `wire.tcp.Client` connects to it over a raw
 socket. Its segments carry a made-up client address in a TCP option, in one of the formats that `wire.toa`
 calls *layouts*. accept(2) and getpeername(2) then return what any application on this host would get. The
 kernel removes the namespace with the last socket.
@@ -60,7 +60,10 @@ ADDRESSES: Final = {
 
 
 def verify(layouts: Iterable[Layout], in_namespace: InNamespace, *, loaded: bool) -> list[Result]:
-    """Return a result for each layout and kind of listener, also for one that could not be tested."""
+    """Return a result for each layout and kind of listener, also for one that could not be tested.
+
+    `loaded` says whether the module under test is loaded.
+    """
     combinations = [(layout, listener) for layout in layouts for listener in _listeners(layout)]
     if not combinations:
         return []
