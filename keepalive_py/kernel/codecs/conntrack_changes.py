@@ -115,6 +115,7 @@ def extract_server_tuples(records: Collection[Record]) -> list[FiveTuple]:
     # Protocol, server and local address. The offsets are literal, because this runs for each connection.
     # An IPv4 record has 26 bytes. If there are many and all are IPv4, `rearrange` takes a third of the time.
     if len(records) > 50 and sum(map(len, records)) == 26 * len(records):
+        # Each pair is an offset and a length.
         return rearrange(records, 26, expand((0, 1), (19, 6), (13, 6)))
     return [
         record[:1] + record[19:25] + record[13:19]
@@ -199,6 +200,7 @@ def restamp(records: bytes, address_size: int, sequence: int, timestamps: Sequen
     """Encode new timestamps for existing entries. The arguments are those of `create`."""
     layout = RECORDS[address_size]
     template = _change(address_size, _common_protocol(records, layout.size), has_timeout=False)
+    # The timeout and the label are dummies: this template has no timeout, and `fill_all` adds the timestamps.
     return template.fill_all(
         sequence, (*layout.unpack_from(records), 0, b""), records, layout.size, timestamps
     )

@@ -138,8 +138,8 @@ class Objects:
 class TableCodec:
     """Encodes the messages for the table with this name.
 
-    `suffix` is appended to the name of each set in the kernel. `nft_table.NamedTable.replacement` explains
-    why.
+    `suffix` is appended to the name of each set in the kernel. It is set after a flush of the ruleset, so
+    that our sets do not clash with their old copies in a saved ruleset that the host loads next.
     """
 
     def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
@@ -337,6 +337,7 @@ def _comment(comment: str) -> bytes:
 
 
 def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -> bytes:
+    """Encode one element. A `value` that is a str names a chain to jump to. `last` ends a range of keys."""
     data: Nested | None
     if isinstance(value, str):
         data = verdict_data(nft.JUMP, value)
@@ -360,7 +361,7 @@ def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
         return head, tail[: -len(value)] + value
     more: dict[str, Value] = {}
     if content == INTERVAL_END:
-        more["flags"] = 1
+        more["flags"] = 1  # NFT_SET_ELEM_INTERVAL_END
     elif comment:
         more["userdata"] = _comment(comment)
     whole = _element(bytes(length), value, b"", **more)
