@@ -94,6 +94,7 @@ class SimulatedPythonChecks(Component):
         return reasons_of(ReasonKind.HOST_LOSS, *new_errors)
 
     async def prepare(self, config: Config) -> None:
+        # `filled_from` is the configuration as the files have it, before its pools got their servers.
         loaded = self._load_functions(config.filled_from or config)
         self._importer = loaded.importer
         self._errors = loaded.errors
@@ -107,7 +108,7 @@ class SimulatedPythonChecks(Component):
         for check in config.all_checks():
             if isinstance(check, CalledCheck):
                 distinct_checks[check.function(), check.option_files()] = check
-        with inside(None):
+        with inside(None):  # outside the sandbox
             results = [self._find_error(check, importer) for check in distinct_checks.values()]
         errors = [error for error in results if error]
         self._last_load = _LoadedFunctions(config, importer, errors)
@@ -135,7 +136,7 @@ class SimulatedPythonChecks(Component):
     def _start_call(self, request: Call, on_result: Callable[[Verdict], None]) -> Ticket:
         # `run` uses `ticket`, which is assigned below, before the task starts.
         async def run() -> None:
-            with inside(None):
+            with inside(None):  # outside the sandbox
                 verdict = await self._evaluate(request.check)
             ticket.finish(verdict)
 

@@ -116,6 +116,7 @@ class InProcessEnvironment:
     @property
     def checkout(self) -> Checkout:
         if self._checkout is None:
+            # Paths in /etc/keepalived lead into `directory`, unless the test has declared them its own.
             self._checkout = Checkout(self.directory, reaches=self.sandbox.owns_path(CONFIG_DIRECTORY))
         return self._checkout
 
@@ -126,6 +127,7 @@ class InProcessEnvironment:
 
     @property
     def confinement(self) -> Confinement:
+        # Only the nodes of a pair have a name in `records.node`.
         return Confinement(
             self.sandbox, self.directory, self.checkout, shares_loopback=bool(self.records.node)
         )
