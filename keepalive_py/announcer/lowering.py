@@ -70,6 +70,7 @@ def fault_of(lowered: Preference, usual: Preference, session: Session) -> Loweri
     Any community that the usual route lacks counts as lowering: it may be the operator's own signal to the
     switches.
     """
+    # `internal_as` is set only for iBGP. Such a peer rejects a path with its own AS as a loop.
     if session.internal_as in lowered.as_path and session.internal_as not in usual.as_path:
         return LoweringFault.OWN_AS_IN_PATH
     added = lowered.communities - usual.communities

@@ -54,7 +54,8 @@ class VipAddresses:
     """Moves the addresses, and notices those that other programs have moved.
 
     Call `load` once, `configure` for each configuration, and `update` when the announcement has changed or
-    `needs_update` is set. A failed update sets `needs_update`, so it is retried.
+    `needs_update` is set. A failed update sets `needs_update`, so it is retried. With `delete_before_add`, an
+    address leaves its old interface first; FRR would otherwise keep the attributes of the old route.
     """
 
     def __init__(
@@ -68,7 +69,7 @@ class VipAddresses:
         delete_before_add: bool,
     ) -> None:
         self.needs_update = True
-        self.served: frozenset[Address] = frozenset()
+        self.served: frozenset[Address] = frozenset()  # the addresses of all virtual servers
         self.error = ""  # of the last update
         self._kernel = kernel
         self._reporter = reporter
@@ -99,7 +100,7 @@ class VipAddresses:
         return {address for address, _ in self._ownership.adopted}
 
     def configure(self, reserved: Mapping[Address, str], served: frozenset[Address]) -> None:
-        """Take the addresses that must not be adopted, and the addresses of all virtual servers."""
+        """Take the `reserved` addresses, each with why it must not be adopted, and all `served` ones."""
         self.served = served
         self._unadoptable = dict(reserved)
         self._router_addresses.clear()
