@@ -161,6 +161,7 @@ def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
     """Return whether the reply matches. A slow regex search is repeated in the thread for calculations."""
     if step.keyword == "expect":
         return encode_text(step.value) in reply
+    # The match may start anywhere from offset 0 on. The remaining argument is the timeout.
     search = partial(compile_pattern(step.value, REGEX_OPTIONS).search, reply, 0, None)
     try:
         return bool(search(INLINE_SEARCH_TIMEOUT))

@@ -65,8 +65,8 @@ SYNS_PER_PROBE: Final = 12
 # The time over which the SYNs of a probe are spread. All probes of an examination must end before a client
 # repeats its SYN, which it does after a second. With DR and TUN we are quicker (DIRECT_PROBE_TIME), because
 # each client fails until the ejection. Each probe also waits for the server's measured round trip time, once
-# in the first probe and twice in the second. So a slow server counts as silent only if it takes longer than 2
-# * PROBE_TIME plus three round trips.
+# in the first probe and twice in the second. So a slow server counts as silent only if it takes longer than
+# twice PROBE_TIME plus three round trips.
 PROBE_TIME: Final = 0.225
 DIRECT_PROBE_TIME: Final = 0.1
 # For how long we wait for another server to pass, beyond two of its round trips.
@@ -528,6 +528,7 @@ class FailureDetector:
         # With persistence all clients may be bound to the target, so that no other server has served one.
         # If it passes our probe and refuses them, it is enough that no client waits for the other server.
         other_works = self._other_server_works(step, target, accepts_unused=refuses and has_passed_probe)
+        # Ignored SYNs need two examinations in a row: the first only sets `fault`, in the last branch.
         if other_works and state.fault is not None:
             self._pause(step, target)
         elif refuses:

@@ -38,7 +38,9 @@ class Creation(enum.Enum):
 class Reading:
     """The result of one reading of a file, which a thread of `disk` passes to the event loop."""
 
+    # The steps of the path, each as a directory and a name in it. These directories are watched.
     entries: frozenset[DirectoryEntry]
+    # If the file is a mount point: an entry for the file itself, so that it gets a watch of its own.
     mount_entries: frozenset[DirectoryEntry] = frozenset()
     watches: dict[str, int] = field(default_factory=dict)  # new ones, by directory
     creation_error: str = ""  # why `init_file` has failed
@@ -58,6 +60,10 @@ def read_and_watch(
     """Create the file if needed, watch its directories, and read it. This runs in a thread of `disk`.
 
     The watches are added before the file is read, so that no change is missed.
+
+    - `mount_entries` are those of the previous reading. With None, they are looked up in `mounts`, the path
+      of a mountinfo file.
+    - `watcher` is an error if inotify is not available. The file then has to be polled.
     """
     reading = Reading(frozenset())
     if creation is not Creation.DONE:

@@ -431,7 +431,7 @@ class UrlSequence:
 
 
 def sequence(config: HttpGet) -> UrlSequence:
-    requests = tuple(Request(config, url, config.connect_timeout, None) for url in config.urls)
+    requests = tuple(Request(config, url, config.connect_timeout, handshake=None) for url in config.urls)
     return UrlSequence(requests)
 
 
@@ -457,7 +457,8 @@ def http_get(config: HttpCheckConfig, memory: UrlSequence) -> Probe:
             return cached_verdict
 
         # The reply is new, so parse it and read the rest of the response.
-        reader = ResponseReader(url.method != "HEAD")
+        has_body = url.method != "HEAD"
+        reader = ResponseReader(has_body)
         body = None if url.digest is None and url.regex is None else Body(url)
         piece = reader.feed(reply)
         is_cacheable = reader.complete and not reader.has_interim  # `reply` is the whole response
@@ -465,7 +466,7 @@ def http_get(config: HttpCheckConfig, memory: UrlSequence) -> Probe:
         while True:
             if body is None or not body.is_needed:
                 unused_bytes += len(piece)
-            elif body.take(piece):
+            elif body.take(piece):  # its buffer is full, and must be searched before more is read
                 yield from search(body, memory, is_whole=False)
             if reader.complete or unused_bytes > MAX_UNUSED_BYTES:
                 break

@@ -13,7 +13,7 @@ from keepalive_py.sessions.log.endings import BY_PACKET, Ended, Ending, Endings
 from keepalive_py.sessions.log.reports import Reports
 from keepalive_py.sessions.proc import Services
 
-# Without them, an entry has neither its bytes nor its start.
+# Without these sysctls, a conntrack entry has neither its bytes nor its start.
 SETTINGS: Final = ("netfilter/nf_conntrack_acct", "netfilter/nf_conntrack_timestamp")
 EVENTS: Final = "netfilter/nf_conntrack_events"
 TRACKING: Final = "ipv4/vs/conntrack"
@@ -103,7 +103,7 @@ class Follower:
     def _refresh(self) -> bool:
         """Add the services that the kernel has now, and return whether there are new ones."""
         self._refreshed_at = time.monotonic()
-        self._is_replicating = bool(kernel.copy_time())
+        self._is_replicating = bool(kernel.copy_time())  # 0 without session replication
         try:
             present = kernel.services()
         except KeepaliveError:  # the daemon is stopped, and has removed its table
@@ -124,6 +124,8 @@ class Follower:
 
         Raises KeepaliveError, OSError.
         """
+        # An end shows in two ways: by a packet that closes the connection, whose conntrack entry is then
+        # looked up, or by the removal of the entry.
         packets = self._reports.read_packets()
         present = self._reports.find({packet.five_tuple for packet in packets})
         removed = self._reports.read_removed()
