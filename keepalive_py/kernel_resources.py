@@ -136,86 +136,240 @@ class Hooks:
     them among each other, which is why the numbers below do not always ascend. They see only the first packet
     of a connection, and once a chain has translated the packet, the later NAT chains do not run."""
 
-    RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
+    RELAY_ANSWER = _at(
+        PREROUTING, -310, FILTER, RELAY_TABLE,
+        "rewrites the source of a reply to a DR or TUN check to the server's address",
+    )  # fmt: skip
     _at(PREROUTING, -200, FILTER, "", "connection tracking")
-    LATE_ANSWERS = _at(PREROUTING, -180, FILTER, TIMEOUTS, "notes a server that answers a SYN too late")
-    LOG_ENDS = _at(PREROUTING, -170, FILTER, CONNECTION_LOG_TABLE, "reports the end of a connection")
-    LIMITS_EARLY = _at(PREROUTING, -161, FILTER, LIMITS_TABLE, "drops SYNs at a limit, notes stray ends")
-    PROXY_CHOICE = _at(PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy")
-    SERVER_ENDS = _at(PREROUTING, -151, FILTER, REPLICATION_TABLE, "reports that a server ends a connection")
-    UNKNOWN_HELD = _at(PREROUTING, -150, FILTER, REPLICATION_TABLE, "holds packets of unknown connections")
-    LIMITS_REQUESTS = _at(PREROUTING, -102, FILTER, LIMITS_TABLE, "follows the open connections")
-    ACCESS_EARLY = _at(PREROUTING, -101, FILTER, ACCESS_TABLE, "denies clients, also on open connections")
-    TRACE_MARK = _at(PREROUTING, -101, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
+    LATE_ANSWERS = _at(
+        PREROUTING, -180, FILTER, TIMEOUTS,
+        "records slow servers, so that `redispatch` waits longer for them",
+    )  # fmt: skip
+    LOG_ENDS = _at(
+        PREROUTING, -170, FILTER, CONNECTION_LOG_TABLE,
+        "reports FINs and resets to the connection log",
+    )  # fmt: skip
+    LIMITS_EARLY = _at(
+        PREROUTING, -161, FILTER, LIMITS_TABLE,
+        "drops excess SYNs before the SYN proxy; stops counting a connection at an invalid FIN or reset",
+    )  # fmt: skip
+    PROXY_CHOICE = _at(
+        PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy"
+    )
+    SERVER_ENDS = _at(
+        PREROUTING, -151, FILTER, REPLICATION_TABLE,
+        "tells the daemon of a server's FIN or reset",
+    )  # fmt: skip
+    UNKNOWN_HELD = _at(
+        PREROUTING, -150, FILTER, REPLICATION_TABLE,
+        "drops packets of an unknown connection while the daemon asks other nodes for it",
+    )  # fmt: skip
+    LIMITS_REQUESTS = _at(
+        PREROUTING, -102, FILTER, LIMITS_TABLE, "updates the count of open connections"
+    )
+    ACCESS_EARLY = _at(
+        PREROUTING, -101, FILTER, ACCESS_TABLE,
+        "drops packets of denied clients, also on open connections",
+    )  # fmt: skip
+    TRACE_MARK = _at(
+        PREROUTING, -101, FILTER, DOCTOR_TABLE, "traces a service by firewall mark"
+    )
     _at(PREROUTING, -100, FILTER, "", "destination NAT")
-    ACCESS_PROXY = _at(PREROUTING, -111, NAT, ACCESS_TABLE, "denies clients from the SYN proxy")
-    NOT_BALANCED = _at(PREROUTING, -110, NAT, SYN_PROXY, "keeps the proxy's packets from being balanced")
-    ARRIVED_TRACKED = _at(PREROUTING, -95, NAT, CLIENTS_TABLE, "counts SYNs, if all services are tracked")
-    ACCESS_BALANCE = _at(PREROUTING, -92, NAT, ACCESS_TABLE, "denies clients, after the host's own NAT")
-    LIMITS_BALANCE = _at(PREROUTING, -91, NAT, LIMITS_TABLE, "drops new connections beyond a limit")
+    ACCESS_PROXY = _at(
+        PREROUTING, -111, NAT, ACCESS_TABLE, "drops denied clients before the SYN proxy"
+    )
+    NOT_BALANCED = _at(
+        PREROUTING, -110, NAT, SYN_PROXY,
+        "exempts packets for the SYN proxy from balancing",
+    )  # fmt: skip
+    ARRIVED_TRACKED = _at(
+        PREROUTING, -95, NAT, CLIENTS_TABLE,
+        "counts each service's SYNs, with the nftables dataplane or if all services use FULLNAT",
+    )  # fmt: skip
+    ACCESS_BALANCE = _at(
+        PREROUTING, -92, NAT, ACCESS_TABLE, "drops denied clients after the host's NAT"
+    )
+    LIMITS_BALANCE = _at(
+        PREROUTING, -91, NAT, LIMITS_TABLE, "drops new connections beyond a limit"
+    )
     BALANCE = _at(PREROUTING, -90, NAT, SERVICES_TABLE, "chooses the server")
-    UNBALANCED = _at(PREROUTING, -89, NAT, FLUSH_GUARD, "drops what no service has taken")
-    ARRIVED = _at(PREROUTING, -95, FILTER, CLIENTS_TABLE, "counts SYNs otherwise")
+    UNBALANCED = _at(
+        PREROUTING, -89, NAT, FLUSH_GUARD,
+        "drops new connections to a service that got no server, as after a ruleset flush",
+    )  # fmt: skip
+    ARRIVED = _at(
+        PREROUTING, -95, FILTER, CLIENTS_TABLE,
+        "counts each service's SYNs, if IPVS has services with NAT, DR or TUN",
+    )  # fmt: skip
 
-    PROXY_ACK_IN = _at(INPUT, -140, FILTER, SYN_PROXY, "tests the cookie of an ACK")
-    STRAY_IN = _at(INPUT, -20, FILTER, STRAY, "drops invalid segments, which a firewall may reject")
-    NO_ACCEPT_IN = _at(INPUT, -1, FILTER, VRRP_TABLE, "drops packets for a virtual address")
-    GROUP_MARKS = _at(INPUT, -1, FILTER, GROUPS_TABLE, "marks groups; `nftables_ipvs_priority` moves it")
+    PROXY_ACK_IN = _at(
+        INPUT, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK"
+    )
+    STRAY_IN = _at(
+        INPUT, -20, FILTER, STRAY,
+        "drops invalid TCP segments, which could provoke a reset",
+    )  # fmt: skip
+    NO_ACCEPT_IN = _at(
+        INPUT, -1, FILTER, VRRP_TABLE, "drops packets to a VIP with `no_accept`"
+    )
+    GROUP_MARKS = _at(
+        INPUT, -1, FILTER, GROUPS_TABLE,
+        "sets the firewall mark of a `virtual_server_group`; `nftables_ipvs_priority` sets the priority",
+    )  # fmt: skip
     _at(INPUT, 0, FILTER, "", "the host's firewall")
     COUNT_IN = _at(INPUT, 80, FILTER, SERVICES_TABLE, "counts packets")
-    ACCESS_IPVS = _at(INPUT, 90, FILTER, ACCESS_TABLE, "denies clients from IPVS")
-    STRAY_PASSED = _at(INPUT, 90, FILTER, STRAY, "untracks invalid segments of NAT")
-    SHARED_IN = _at(INPUT, 90, FILTER, SHARED, "follows replies to a client on the node")
+    ACCESS_IPVS = _at(
+        INPUT, 90, FILTER, ACCESS_TABLE, "drops denied clients before IPVS"
+    )
+    STRAY_PASSED = _at(
+        INPUT, 90, FILTER, STRAY,
+        "exempts invalid TCP segments of IPVS NAT from conntrack, which would change their port",
+    )  # fmt: skip
+    SHARED_IN = _at(
+        INPUT, 90, FILTER, SHARED,
+        "keeps IPVS from applying a shared server's FIN or reset to the wrong connection",
+    )  # fmt: skip
     PROXY_SYN_IN = _at(INPUT, 95, FILTER, SYN_PROXY, "answers a SYN with a cookie")
-    DIRECT_TIMEOUTS = _at(INPUT, 95, FILTER, TIMEOUTS, "lets the entries of DR and TUN expire")
-    LIMITS_IPVS = _at(INPUT, 96, FILTER, LIMITS_TABLE, "drops new connections of IPVS beyond a limit")
-    TRACE_MARK_IN = _at(INPUT, 97, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
+    DIRECT_TIMEOUTS = _at(
+        INPUT, 95, FILTER, TIMEOUTS,
+        "expires conntrack entries of DR and TUN early, so that later packets do not count as invalid",
+    )  # fmt: skip
+    LIMITS_IPVS = _at(
+        INPUT, 96, FILTER, LIMITS_TABLE, "drops new connections of IPVS beyond a limit"
+    )
+    TRACE_MARK_IN = _at(
+        INPUT, 97, FILTER, DOCTOR_TABLE, "traces a service by firewall mark"
+    )
     _at(INPUT, 98, FILTER, "", "IPVS takes requests, and sends them through `output`")
     _at(INPUT, 100, FILTER, "", "source NAT")
-    OPENED_IN = _at(INPUT, 80, NAT, SERVICES_TABLE, "counts a connection to a server on the node")
-    RESTORE_IN = _at(INPUT, 110, FILTER, SHARED, "gives a reply the source of its connection")
+    OPENED_IN = _at(
+        INPUT, 80, NAT, SERVICES_TABLE, "counts a connection to a server on the node"
+    )
+    RESTORE_IN = _at(
+        INPUT, 110, FILTER, SHARED, "sets the right VIP on a shared server's reply"
+    )
 
-    PROXY_ACK = _at(FORWARD, -140, FILTER, SYN_PROXY, "tests the cookie of an ACK")
-    HANDSHAKES = _at(FORWARD, -50, FILTER, CLIENTS_TABLE, "follows handshakes, and holds refusals back")
-    STRAY_FORWARD = _at(FORWARD, -20, FILTER, STRAY, "drops invalid segments, which a firewall may reject")
-    NO_SESSION = _at(FORWARD, -10, FILTER, LOCAL, "refuses packets for a local address without a session")
+    PROXY_ACK = _at(
+        FORWARD, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK"
+    )
+    HANDSHAKES = _at(
+        FORWARD, -50, FILTER, CLIENTS_TABLE,
+        "counts handshakes; with `redispatch`, drops a server's reset or ICMP error in reply to a SYN",
+    )  # fmt: skip
+    STRAY_FORWARD = _at(
+        FORWARD, -20, FILTER, STRAY,
+        "drops invalid TCP segments, which could provoke a reset",
+    )  # fmt: skip
+    NO_SESSION = _at(
+        FORWARD, -10, FILTER, LOCAL,
+        "rejects or drops packets to a FULLNAT local address that belong to no connection",
+    )  # fmt: skip
     _at(FORWARD, 0, FILTER, "", "the host's firewall")
-    SHARED_FORWARD = _at(FORWARD, 90, FILTER, SHARED, "follows the replies of servers of several services")
+    SHARED_FORWARD = _at(
+        FORWARD, 90, FILTER, SHARED,
+        "keeps IPVS from applying a shared server's FIN or reset to the wrong connection",
+    )  # fmt: skip
     PROXY_SYN = _at(FORWARD, 95, FILTER, SYN_PROXY, "answers a SYN with a cookie")
     _at(FORWARD, 100, FILTER, "", "IPVS translates replies")
-    RESTORE = _at(FORWARD, 110, FILTER, SHARED, "gives a reply the source of its connection")
-    OFFLOAD = _at(FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable")
+    RESTORE = _at(
+        FORWARD, 110, FILTER, SHARED, "sets the right VIP on a shared server's reply"
+    )
+    OFFLOAD = _at(
+        FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable"
+    )
 
-    TRY_DELETION = _at(OUTPUT, -310, FILTER, DELETIONS_TABLE, "tries once whether the kernel frees slots")
+    TRY_DELETION = _at(
+        OUTPUT, -310, FILTER, DELETIONS_TABLE,
+        "tests once whether deleting from an nftables set frees space",
+    )  # fmt: skip
     _at(OUTPUT, -200, FILTER, "", "connection tracking")
-    LOG_ENDS_OUT = _at(OUTPUT, -170, FILTER, CONNECTION_LOG_TABLE, "reports an end by a local server")
-    LIMITS_PROXIED = _at(OUTPUT, -103, FILTER, LIMITS_TABLE, "limits what the SYN proxy sends to IPVS")
-    LIMITS_REQUESTS_OUT = _at(OUTPUT, -102, FILTER, LIMITS_TABLE, "follows the node's own connections")
+    LOG_ENDS_OUT = _at(
+        OUTPUT, -170, FILTER, CONNECTION_LOG_TABLE,
+        "reports a local server's FIN or reset",
+    )  # fmt: skip
+    LIMITS_PROXIED = _at(
+        OUTPUT, -103, FILTER, LIMITS_TABLE,
+        "applies the limits to connections from the SYN proxy to IPVS",
+    )  # fmt: skip
+    LIMITS_REQUESTS_OUT = _at(
+        OUTPUT, -102, FILTER, LIMITS_TABLE,
+        "updates the count of open connections, for clients on the node",
+    )  # fmt: skip
     _at(OUTPUT, -100, FILTER, "", "destination NAT")
-    LIMITS_BALANCE_OUT = _at(OUTPUT, -91, NAT, LIMITS_TABLE, "limits the SYN proxy and clients on the node")
-    BALANCE_OUT = _at(OUTPUT, -90, NAT, SERVICES_TABLE, "chooses the server for a client on the node")
-    UNBALANCED_OUT = _at(OUTPUT, -89, NAT, FLUSH_GUARD, "drops what no service has taken")
-    CHECK_TIMEOUTS = _at(OUTPUT, -88, NAT, TIMEOUTS, "gives a health check its timeouts")
-    NO_ACCEPT_OUT = _at(OUTPUT, -1, FILTER, VRRP_TABLE, "drops packets from a virtual address or a VMAC")
+    LIMITS_BALANCE_OUT = _at(
+        OUTPUT, -91, NAT, LIMITS_TABLE,
+        "applies the limits to connections from the SYN proxy or from clients on the node",
+    )  # fmt: skip
+    BALANCE_OUT = _at(
+        OUTPUT, -90, NAT, SERVICES_TABLE, "chooses the server for a client on the node"
+    )
+    UNBALANCED_OUT = _at(
+        OUTPUT, -89, NAT, FLUSH_GUARD,
+        "drops new connections to a service that got no server, for clients on the node",
+    )  # fmt: skip
+    CHECK_TIMEOUTS = _at(
+        OUTPUT, -88, NAT, TIMEOUTS, "shortens conntrack timeouts of health checks"
+    )
+    NO_ACCEPT_OUT = _at(
+        OUTPUT, -1, FILTER, VRRP_TABLE, "drops packets from a virtual address or a VMAC"
+    )
     _at(OUTPUT, 0, FILTER, "", "the host's firewall")
-    HANDSHAKES_OUT = _at(OUTPUT, 50, FILTER, CLIENTS_TABLE, "follows the requests of IPVS, takes heartbeats")
+    HANDSHAKES_OUT = _at(
+        OUTPUT, 50, FILTER, CLIENTS_TABLE,
+        "counts handshakes that IPVS forwards; receives the daemon's [heartbeats](#numbers)",
+    )  # fmt: skip
 
     COUNT = _at(POSTROUTING, 80, FILTER, SERVICES_TABLE, "counts packets")
-    COPY_CLIENTS = _at(POSTROUTING, 80, FILTER, FLUSH_GUARD, "copies persistent clients")
-    CLIENT_RESETS = _at(POSTROUTING, 90, FILTER, SHARED, "forgets a connection that its client resets")
+    COPY_CLIENTS = _at(
+        POSTROUTING, 80, FILTER, FLUSH_GUARD,
+        "saves each persistent client's server, to restore it after a ruleset flush",
+    )  # fmt: skip
+    CLIENT_RESETS = _at(
+        POSTROUTING, 90, FILTER, SHARED,
+        "forgets a connection to a shared server when the client resets it",
+    )  # fmt: skip
     _at(POSTROUTING, 100, FILTER, "", "source NAT")
-    SET_TIMEOUTS = _at(POSTROUTING, 70, NAT, TIMEOUTS, "gives a connection its timeouts")
-    SYN_LEAVES = _at(POSTROUTING, 75, NAT, CLIENTS_TABLE, "counts the SYNs of each server")
-    OPENED = _at(POSTROUTING, 80, NAT, SERVICES_TABLE, "counts a connection, keeps a persistent client")
-    ESTABLISHED = _at(POSTROUTING, 90, NAT, REPLICATION_TABLE, "asks for the events of a connection")
-    LOCAL_ADDRESS = _at(POSTROUTING, 100, NAT, FULLNAT_TABLE, "gives a connection a local address and port")
-    UNTRANSLATED = _at(POSTROUTING, 101, NAT, FLUSH_GUARD, "drops what has got no local address")
-    CLIENT_ENDS = _at(POSTROUTING, 110, FILTER, REPLICATION_TABLE, "reports a client's reset or new SYN")
-    LIMITS_REPLIES = _at(POSTROUTING, 120, FILTER, LIMITS_TABLE, "notes that a server ends a connection")
-    RELAY_REQUEST = _at(POSTROUTING, 400, FILTER, RELAY_TABLE, "sends a check to the virtual address")
-    HIDE_RESET = _at(POSTROUTING, LAST - 2, FILTER, SYN_PROXY, "hides a server's reset from the SYN proxy")
+    SET_TIMEOUTS = _at(
+        POSTROUTING, 70, NAT, TIMEOUTS, "sets a connection's conntrack timeouts"
+    )
+    SYN_LEAVES = _at(
+        POSTROUTING, 75, NAT, CLIENTS_TABLE, "counts the SYNs sent to each server"
+    )
+    OPENED = _at(
+        POSTROUTING, 80, NAT, SERVICES_TABLE,
+        "counts a connection, and records a persistent client's server",
+    )  # fmt: skip
+    ESTABLISHED = _at(
+        POSTROUTING, 90, NAT, REPLICATION_TABLE,
+        "makes conntrack tell the daemon when the connection is established",
+    )  # fmt: skip
+    LOCAL_ADDRESS = _at(
+        POSTROUTING, 100, NAT, FULLNAT_TABLE, "rewrites the source to a local address"
+    )
+    UNTRANSLATED = _at(
+        POSTROUTING, 101, NAT, FLUSH_GUARD,
+        "drops new FULLNAT connections that got no local address, as after a ruleset flush",
+    )  # fmt: skip
+    CLIENT_ENDS = _at(
+        POSTROUTING, 110, FILTER, REPLICATION_TABLE,
+        "tells the daemon of a client's reset, or of a SYN that reuses a conntrack entry",
+    )  # fmt: skip
+    LIMITS_REPLIES = _at(
+        POSTROUTING, 120, FILTER, LIMITS_TABLE,
+        "stops counting a connection at the server's FIN or reset",
+    )  # fmt: skip
+    RELAY_REQUEST = _at(
+        POSTROUTING, 400, FILTER, RELAY_TABLE,
+        "rewrites the destination of a DR or TUN check to the VIP",
+    )  # fmt: skip
+    HIDE_RESET = _at(
+        POSTROUTING, LAST - 2, FILTER, SYN_PROXY,
+        "disguises a server's reset, to which the SYN proxy would give a wrong sequence number",
+    )  # fmt: skip
     _at(POSTROUTING, LAST - 1, FILTER, "", "the SYN proxy adjusts packets")
-    SHOW_RESET = _at(POSTROUTING, LAST, FILTER, SYN_PROXY, "makes it a reset again")
+    SHOW_RESET = _at(
+        POSTROUTING, LAST, FILTER, SYN_PROXY, "restores the disguised reset"
+    )
 
 
 # The kernel runs chains of equal priority in any order. These are the only hooks at which several chains may
@@ -242,9 +396,13 @@ RELAYED_PRIORITY: Final = 5
 DISCARD_PORT: Final = 9
 # The conntrack mark that the SYN proxy uses. An entry with this mark never gets into the conntrack table.
 PROXIED: Final = 0x6B707953
-LABELS: Final = range(32, 128)  # conntrack labels: the expiry and the timestamp of a replicated connection
+LABELS: Final = range(
+    32, 128
+)  # conntrack labels: the expiry and the timestamp of a replicated connection
 LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication
-CONNECTION_LOG_GROUPS: Final = range(4792, 4800)  # each `sessions --follow` takes the first free one
+CONNECTION_LOG_GROUPS: Final = range(
+    4792, 4800
+)  # each `sessions --follow` takes the first free one
 QUEUES: Final = range(47840, 47856)  # the relay takes the first free one
 # The tc priority of our eBPF filters. They run after filters that ask to be first, and before filters with
 # the default priority of 49152.
