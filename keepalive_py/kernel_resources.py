@@ -153,9 +153,7 @@ class Hooks:
         PREROUTING, -161, FILTER, LIMITS_TABLE,
         "drops excess SYNs before the SYN proxy; stops counting a connection at an invalid FIN or reset",
     )  # fmt: skip
-    PROXY_CHOICE = _at(
-        PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy"
-    )
+    PROXY_CHOICE = _at(PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy")
     SERVER_ENDS = _at(
         PREROUTING, -151, FILTER, REPLICATION_TABLE,
         "tells the daemon of a server's FIN or reset",
@@ -164,20 +162,14 @@ class Hooks:
         PREROUTING, -150, FILTER, REPLICATION_TABLE,
         "drops packets of an unknown connection while the daemon asks other nodes for it",
     )  # fmt: skip
-    LIMITS_REQUESTS = _at(
-        PREROUTING, -102, FILTER, LIMITS_TABLE, "updates the count of open connections"
-    )
+    LIMITS_REQUESTS = _at(PREROUTING, -102, FILTER, LIMITS_TABLE, "updates the count of open connections")
     ACCESS_EARLY = _at(
         PREROUTING, -101, FILTER, ACCESS_TABLE,
         "drops packets of denied clients, also on open connections",
     )  # fmt: skip
-    TRACE_MARK = _at(
-        PREROUTING, -101, FILTER, DOCTOR_TABLE, "traces a service by firewall mark"
-    )
+    TRACE_MARK = _at(PREROUTING, -101, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
     _at(PREROUTING, -100, FILTER, "", "destination NAT")
-    ACCESS_PROXY = _at(
-        PREROUTING, -111, NAT, ACCESS_TABLE, "drops denied clients before the SYN proxy"
-    )
+    ACCESS_PROXY = _at(PREROUTING, -111, NAT, ACCESS_TABLE, "drops denied clients before the SYN proxy")
     NOT_BALANCED = _at(
         PREROUTING, -110, NAT, SYN_PROXY,
         "exempts packets for the SYN proxy from balancing",
@@ -186,12 +178,8 @@ class Hooks:
         PREROUTING, -95, NAT, CLIENTS_TABLE,
         "counts each service's SYNs, with the nftables dataplane or if all services use FULLNAT",
     )  # fmt: skip
-    ACCESS_BALANCE = _at(
-        PREROUTING, -92, NAT, ACCESS_TABLE, "drops denied clients after the host's NAT"
-    )
-    LIMITS_BALANCE = _at(
-        PREROUTING, -91, NAT, LIMITS_TABLE, "drops new connections beyond a limit"
-    )
+    ACCESS_BALANCE = _at(PREROUTING, -92, NAT, ACCESS_TABLE, "drops denied clients after the host's NAT")
+    LIMITS_BALANCE = _at(PREROUTING, -91, NAT, LIMITS_TABLE, "drops new connections beyond a limit")
     BALANCE = _at(PREROUTING, -90, NAT, SERVICES_TABLE, "chooses the server")
     UNBALANCED = _at(
         PREROUTING, -89, NAT, FLUSH_GUARD,
@@ -202,25 +190,19 @@ class Hooks:
         "counts each service's SYNs, if IPVS has services with NAT, DR or TUN",
     )  # fmt: skip
 
-    PROXY_ACK_IN = _at(
-        INPUT, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK"
-    )
+    PROXY_ACK_IN = _at(INPUT, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK")
     STRAY_IN = _at(
         INPUT, -20, FILTER, STRAY,
         "drops invalid TCP segments, which could provoke a reset",
     )  # fmt: skip
-    NO_ACCEPT_IN = _at(
-        INPUT, -1, FILTER, VRRP_TABLE, "drops packets to a VIP with `no_accept`"
-    )
+    NO_ACCEPT_IN = _at(INPUT, -1, FILTER, VRRP_TABLE, "drops packets to a VIP with `no_accept`")
     GROUP_MARKS = _at(
         INPUT, -1, FILTER, GROUPS_TABLE,
         "sets the firewall mark of a `virtual_server_group`; `nftables_ipvs_priority` sets the priority",
     )  # fmt: skip
     _at(INPUT, 0, FILTER, "", "the host's firewall")
     COUNT_IN = _at(INPUT, 80, FILTER, SERVICES_TABLE, "counts packets")
-    ACCESS_IPVS = _at(
-        INPUT, 90, FILTER, ACCESS_TABLE, "drops denied clients before IPVS"
-    )
+    ACCESS_IPVS = _at(INPUT, 90, FILTER, ACCESS_TABLE, "drops denied clients before IPVS")
     STRAY_PASSED = _at(
         INPUT, 90, FILTER, STRAY,
         "exempts invalid TCP segments of IPVS NAT from conntrack, which would change their port",
@@ -234,24 +216,14 @@ class Hooks:
         INPUT, 95, FILTER, TIMEOUTS,
         "expires conntrack entries of DR and TUN early, so that later packets do not count as invalid",
     )  # fmt: skip
-    LIMITS_IPVS = _at(
-        INPUT, 96, FILTER, LIMITS_TABLE, "drops new connections of IPVS beyond a limit"
-    )
-    TRACE_MARK_IN = _at(
-        INPUT, 97, FILTER, DOCTOR_TABLE, "traces a service by firewall mark"
-    )
+    LIMITS_IPVS = _at(INPUT, 96, FILTER, LIMITS_TABLE, "drops new connections of IPVS beyond a limit")
+    TRACE_MARK_IN = _at(INPUT, 97, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
     _at(INPUT, 98, FILTER, "", "IPVS takes requests, and sends them through `output`")
     _at(INPUT, 100, FILTER, "", "source NAT")
-    OPENED_IN = _at(
-        INPUT, 80, NAT, SERVICES_TABLE, "counts a connection to a server on the node"
-    )
-    RESTORE_IN = _at(
-        INPUT, 110, FILTER, SHARED, "sets the right VIP on a shared server's reply"
-    )
+    OPENED_IN = _at(INPUT, 80, NAT, SERVICES_TABLE, "counts a connection to a server on the node")
+    RESTORE_IN = _at(INPUT, 110, FILTER, SHARED, "sets the right VIP on a shared server's reply")
 
-    PROXY_ACK = _at(
-        FORWARD, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK"
-    )
+    PROXY_ACK = _at(FORWARD, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK")
     HANDSHAKES = _at(
         FORWARD, -50, FILTER, CLIENTS_TABLE,
         "counts handshakes; with `redispatch`, drops a server's reset or ICMP error in reply to a SYN",
@@ -271,12 +243,8 @@ class Hooks:
     )  # fmt: skip
     PROXY_SYN = _at(FORWARD, 95, FILTER, SYN_PROXY, "answers a SYN with a cookie")
     _at(FORWARD, 100, FILTER, "", "IPVS translates replies")
-    RESTORE = _at(
-        FORWARD, 110, FILTER, SHARED, "sets the right VIP on a shared server's reply"
-    )
-    OFFLOAD = _at(
-        FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable"
-    )
+    RESTORE = _at(FORWARD, 110, FILTER, SHARED, "sets the right VIP on a shared server's reply")
+    OFFLOAD = _at(FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable")
 
     TRY_DELETION = _at(
         OUTPUT, -310, FILTER, DELETIONS_TABLE,
@@ -300,19 +268,13 @@ class Hooks:
         OUTPUT, -91, NAT, LIMITS_TABLE,
         "applies the limits to connections from the SYN proxy or from clients on the node",
     )  # fmt: skip
-    BALANCE_OUT = _at(
-        OUTPUT, -90, NAT, SERVICES_TABLE, "chooses the server for a client on the node"
-    )
+    BALANCE_OUT = _at(OUTPUT, -90, NAT, SERVICES_TABLE, "chooses the server for a client on the node")
     UNBALANCED_OUT = _at(
         OUTPUT, -89, NAT, FLUSH_GUARD,
         "drops new connections to a service that got no server, for clients on the node",
     )  # fmt: skip
-    CHECK_TIMEOUTS = _at(
-        OUTPUT, -88, NAT, TIMEOUTS, "shortens conntrack timeouts of health checks"
-    )
-    NO_ACCEPT_OUT = _at(
-        OUTPUT, -1, FILTER, VRRP_TABLE, "drops packets from a virtual address or a VMAC"
-    )
+    CHECK_TIMEOUTS = _at(OUTPUT, -88, NAT, TIMEOUTS, "shortens conntrack timeouts of health checks")
+    NO_ACCEPT_OUT = _at(OUTPUT, -1, FILTER, VRRP_TABLE, "drops packets from a virtual address or a VMAC")
     _at(OUTPUT, 0, FILTER, "", "the host's firewall")
     HANDSHAKES_OUT = _at(
         OUTPUT, 50, FILTER, CLIENTS_TABLE,
@@ -329,12 +291,8 @@ class Hooks:
         "forgets a connection to a shared server when the client resets it",
     )  # fmt: skip
     _at(POSTROUTING, 100, FILTER, "", "source NAT")
-    SET_TIMEOUTS = _at(
-        POSTROUTING, 70, NAT, TIMEOUTS, "sets a connection's conntrack timeouts"
-    )
-    SYN_LEAVES = _at(
-        POSTROUTING, 75, NAT, CLIENTS_TABLE, "counts the SYNs sent to each server"
-    )
+    SET_TIMEOUTS = _at(POSTROUTING, 70, NAT, TIMEOUTS, "sets a connection's conntrack timeouts")
+    SYN_LEAVES = _at(POSTROUTING, 75, NAT, CLIENTS_TABLE, "counts the SYNs sent to each server")
     OPENED = _at(
         POSTROUTING, 80, NAT, SERVICES_TABLE,
         "counts a connection, and records a persistent client's server",
@@ -343,9 +301,7 @@ class Hooks:
         POSTROUTING, 90, NAT, REPLICATION_TABLE,
         "makes conntrack tell the daemon when the connection is established",
     )  # fmt: skip
-    LOCAL_ADDRESS = _at(
-        POSTROUTING, 100, NAT, FULLNAT_TABLE, "rewrites the source to a local address"
-    )
+    LOCAL_ADDRESS = _at(POSTROUTING, 100, NAT, FULLNAT_TABLE, "rewrites the source to a local address")
     UNTRANSLATED = _at(
         POSTROUTING, 101, NAT, FLUSH_GUARD,
         "drops new FULLNAT connections that got no local address, as after a ruleset flush",
@@ -367,9 +323,7 @@ class Hooks:
         "disguises a server's reset, to which the SYN proxy would give a wrong sequence number",
     )  # fmt: skip
     _at(POSTROUTING, LAST - 1, FILTER, "", "the SYN proxy adjusts packets")
-    SHOW_RESET = _at(
-        POSTROUTING, LAST, FILTER, SYN_PROXY, "restores the disguised reset"
-    )
+    SHOW_RESET = _at(POSTROUTING, LAST, FILTER, SYN_PROXY, "restores the disguised reset")
 
 
 # The kernel runs chains of equal priority in any order. These are the only hooks at which several chains may
@@ -396,13 +350,9 @@ RELAYED_PRIORITY: Final = 5
 DISCARD_PORT: Final = 9
 # The conntrack mark that the SYN proxy uses. An entry with this mark never gets into the conntrack table.
 PROXIED: Final = 0x6B707953
-LABELS: Final = range(
-    32, 128
-)  # conntrack labels: the expiry and the timestamp of a replicated connection
+LABELS: Final = range(32, 128)  # conntrack labels: the expiry and the timestamp of a replicated connection
 LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication
-CONNECTION_LOG_GROUPS: Final = range(
-    4792, 4800
-)  # each `sessions --follow` takes the first free one
+CONNECTION_LOG_GROUPS: Final = range(4792, 4800)  # each `sessions --follow` takes the first free one
 QUEUES: Final = range(47840, 47856)  # the relay takes the first free one
 # The tc priority of our eBPF filters. They run after filters that ask to be first, and before filters with
 # the default priority of 49152.
