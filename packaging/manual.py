@@ -69,7 +69,7 @@ def daemon_page() -> str:
     def describe(flag: options.Flag) -> str:
         names = ", ".join([f"-{flag.short}"] * bool(flag.short) + [f"--{flag.long}"])
         argument = f"[={flag.argument}]" if flag.optional else f"={flag.argument}" if flag.argument else ""
-        return item(names + argument, f"{flag.help} ({flag.here})" if flag.here else flag.help)
+        return item(names + argument, f"{flag.help} ({flag.difference})" if flag.difference else flag.help)
 
     return page(
         "keepalive-py",
