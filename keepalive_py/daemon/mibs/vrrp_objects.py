@@ -45,7 +45,7 @@ PREEMPT = 13
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 5, "DELETED": 6}
 # The kernel's scopes (global, site, link, host) as values of InetScopeType.
 SCOPES: Final = {0: 14, 200: 5, 253: 2, 254: 1}
-PARAMETER_MATCHES: Final = {None: 0, "exact": 1, "partial": 2, "initial": 3}
+PARAMETER_MATCHES: Final = {None: 0, "": 1, "partial": 2, "initial": 3}  # "" is an exact match
 
 
 class TrackTables(NamedTuple):
