@@ -46,7 +46,7 @@ class Flag:
     - `effect`: stores its value. With neither `effect` nor `action`, the option is accepted and ignored.
     - `optional`: the argument may be left out.
     - `action`: what to do instead of running the daemon, such as "help". Parsing stops at this option.
-    - `here`: how the option differs from keepalived's, for the help.
+    - `difference`: how the option differs from keepalived's, for the help.
     - `note`: a text that is printed when the option is used.
     - `hidden`: the help leaves the option out.
     """
@@ -58,7 +58,7 @@ class Flag:
     effect: Effect | None = None
     optional: bool = False
     action: str = ""
-    here: str = ""
+    difference: str = ""
     note: str = ""
     hidden: bool = False
 
@@ -176,7 +176,7 @@ ALWAYS = "no effect, always on"
 def hidden(short: str, long: str, argument: str = "", *, optional: bool = False) -> Flag:
     """Declare an option that is accepted without effect and left out of the help."""
     return Flag(
-        short, long, argument, "internal to keepalived", optional=optional, here=NO_EFFECT, hidden=True
+        short, long, argument, "internal to keepalived", optional=optional, difference=NO_EFFECT, hidden=True
     )
 
 
@@ -186,32 +186,32 @@ FLAGS: tuple[Flag, ...] = (
     Flag("P", "vrrp", "", "run only VRRP", store("serve_checkers", False)),
     Flag("C", "check", "", "run only the health checkers", store("run_vrrp", False)),
     Flag("B", "no_bfd", "", "do not run BFD", store("speak_bfd", False),
-         here="BFD_CHECK keeps its initial state"),
-    Flag("", "all", "", "run every part, even if not configured", here=ALWAYS),
+         difference="BFD_CHECK keeps its initial state"),
+    Flag("", "all", "", "run every part, even if not configured", difference=ALWAYS),
     Flag("l", "log-console", "", "log to stderr", store("log_console", True)),
     Flag("D", "log-detail", "", "log more details; use it twice for even more", increase_detail),
     Flag("S", "log-facility", "FACILITY", "log to syslog facility 0-7, local0-7, user or daemon (default)",
          store_facility),
     Flag("g", "log-file", "FILE", f"also log to FILE (default {DEFAULT_LOG_FILE})",
          store_text("log_file", DEFAULT_LOG_FILE), optional=True),
-    Flag("", "flush-log-file", "", "flush the log file after each line", here=ALWAYS),
+    Flag("", "flush-log-file", "", "flush the log file after each line", difference=ALWAYS),
     Flag("G", "no-syslog", "", "do not log to syslog", store("log_syslog", False)),
     Flag("u", "umask", "MASK", "set the umask for created files (a number)", store_umask),
-    Flag("X", "release-vips", "", "drop VIPs on a signal", here=ALWAYS),
+    Flag("X", "release-vips", "", "drop VIPs on a signal", difference=ALWAYS),
     Flag("V", "dont-release-vrrp", "", "keep VIPs when the daemon stops", store("keep_vips", True)),
     Flag("I", "dont-release-ipvs", "", "keep the IPVS table when the daemon stops",
          store("keep_table", True)),
-    Flag("R", "dont-respawn", "", "do not restart child processes", here="no effect, always restarted"),
+    Flag("R", "dont-respawn", "", "do not restart child processes", difference="no effect, always restarted"),
     Flag("n", "dont-fork", "", "stay in the foreground", store("foreground", True)),
     Flag("d", "dump-conf", "", "log the parsed configuration", store("dump_config", True)),
     Flag("p", "pid", "FILE", "write the pid of the daemon to FILE", store_text("pid_file")),
     Flag("r", "vrrp_pid", "FILE", "write the pid of the VRRP process to FILE", store_text("vrrp_pid_file")),
     Flag("T", "genhash", "", "run genhash; must be the first option", action="genhash"),
     Flag("c", "checkers_pid", "FILE", "write the pid of the health checkers to FILE",
-         store_text("checkers_pid_file"), here="the main process runs the checks"),
-    Flag("a", "address-monitoring", "", "log address changes", here=NO_EFFECT),
+         store_text("checkers_pid_file"), difference="the main process runs the checks"),
+    Flag("a", "address-monitoring", "", "log address changes", difference=NO_EFFECT),
     Flag("b", "bfd_pid", "FILE", "write the pid of the BFD process to FILE",
-         here="no effect: BFD runs in the main process"),
+         difference="no effect: BFD runs in the main process"),
     Flag("x", "snmp", "", "answer SNMP requests", store("snmp", True)),
     Flag("A", "snmp-agent-socket", "FILE", "connect to the SNMP master agent at FILE",
          store_text("snmp_socket")),
@@ -411,5 +411,5 @@ def describe(flag: Flag) -> str:
         argument = f"={flag.argument}"
     else:
         argument = ""
-    here = f" ({flag.here})" if flag.here else ""
-    return f"  {short}--{flag.long + argument:<28} {flag.help}{here}"
+    difference = f" ({flag.difference})" if flag.difference else ""
+    return f"  {short}--{flag.long + argument:<28} {flag.help}{difference}"

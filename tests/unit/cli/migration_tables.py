@@ -47,8 +47,8 @@ def flags() -> Iterator[str]:
     """Group the options that differ by what they do here."""
     by_effect: dict[str, list[str]] = {}
     for flag in FLAGS:
-        if flag.here:
-            by_effect.setdefault(flag.here, []).append(f"`--{flag.long}`")
+        if flag.difference:
+            by_effect.setdefault(flag.difference, []).append(f"`--{flag.long}`")
     yield "| options | here |"
     yield "|---|---|"
     for effect, names in by_effect.items():
