@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import re
 import signal
 import socket
 import subprocess
@@ -145,7 +146,20 @@ def test_a_server_that_stays_slow_stays_exempt(make_pool, method):
     with stopped(pool.daemon), slow_servers(pool):
         pool.node.output(["nft", f"add element {slow_set} {{ 10.2.0.11 . {PORT} timeout 10m expires 1m }}"])
         assert pool.ask(timeout=20) == "rs1"
-        assert "expires 9m" in pool.node.output(["nft", f"list set {slow_set}"])
+        assert re.search("expires (9|10)m", pool.node.output(["nft", f"list set {slow_set}"]))
+
+
+def test_clients_do_not_renew_the_exemption_of_a_silent_server(make_pool):
+    slow_set = "inet keepalive_py_timeouts slow4"
+    pool = make_pool()
+    second = f"real_server 10.2.0.12 {PORT} {{"
+    text = pool.text("redispatch", NO_CHECKS).replace(second, f"{second}\nweight 0")
+    pool.run("global_defs {\nnftables_unowned\n}\n" + text)
+    with stopped(pool.daemon):
+        set_rules(pool.hosts[0], "tcp flags syn drop")
+        pool.node.output(["nft", f"add element {slow_set} {{ 10.2.0.11 . {PORT} timeout 10m expires 5m }}"])
+        assert pool.ask(timeout=0.5) != "rs1"
+        assert "expires 4m" in pool.node.output(["nft", f"list set {slow_set}"])
 
 
 def test_the_third_entry_of_a_client_has_the_usual_timeout(make_pool):

@@ -10,7 +10,7 @@ An answer that comes after its entry has expired is lost. Two rules keep that fr
   two more. The third entry has the usual timeout, so every client is served in the end.
 - A late answer shows that its server is slow and not silent. The entries for that server then have the usual
   timeout, so its further clients are not delayed. A fast server also answers late when it repeats a SYN-ACK
-  that was lost. So its next prompt answer ends the exemption, and so does SLOW_MEMORY without a client.
+  that was lost. So its next prompt answer ends the exemption, and so does SLOW_MEMORY without an answer.
 
 The sets TRIED_ONCE and TRIED_TWICE count the entries that a connection has had. They identify a connection by
 the client's port and the sequence number, which all its SYNs have in common. If two connections have the same
@@ -39,9 +39,9 @@ TRIED_TWICE: Final = "tried_twice"
 ONCE_MEMORY: Final = 5
 TWICE_MEMORY: Final = 130  # Linux repeats a SYN for 127 s
 
-SLOW_MEMORY: Final = 600  # s for which a server still counts as slow after its last client
+SLOW_MEMORY: Final = 600  # s for which a server still counts as slow after its last answer
 MAX_SLOW_SERVERS: Final = 1 << 16
-PROMPT_TIME: Final = 0.5  # s within which an answer shows that its server is not slow
+PROMPT_TIME: Final = 0.9  # s within which an answer shows that FIRST_TIMEOUT is enough for its server
 
 CONNECTION: Final = (rule.SOURCE_PORT, rule.SEQUENCE)
 # Matches only the SYNs that a client sends itself. The SYN proxy never repeats the SYN that it sends to a
@@ -84,7 +84,9 @@ def add_shared_objects(table: Objects) -> None:
         table.sets[_just_sent(family)] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT)
         is_prompt = _load_client(family) + rule.is_in(_just_sent(family))
         forget = rule.load(*server) + rule.delete_from(name)
-        notes.append(rule.only(family, Protocol.TCP) + is_answer + is_prompt + forget)
+        is_exempt = rule.load(*server) + rule.is_in(name)
+        # Each answer of an exempt server renews its exemption, and a prompt one then ends it.
+        notes.append(rule.only(family, Protocol.TCP) + is_answer + is_exempt + note + is_prompt + forget)
     table.chains["late_answers"] = Chain(tuple(notes), Hooks.LATE_ANSWERS)
 
 
@@ -103,8 +105,6 @@ def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) 
         is_slow = rule.only(family, Protocol.TCP) + server + rule.is_in(_slow_servers(family))
         note = _load_client(family) + rule.keep_in(_just_sent(family), PROMPT_TIME)
         exemptions.append(is_slow + is_untried + note)
-        # An exempt server's answers are never late, so they cannot renew its exemption. Its clients do that.
-        exemptions.append(is_slow + server + rule.keep_in(_slow_servers(family), SLOW_MEMORY))
         exemptions.append(is_slow + usual_timeouts)
     may_expire = IS_CLIENTS_SYN + connection + rule.is_not_in(TRIED_TWICE)
     first = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY)
