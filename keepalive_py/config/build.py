@@ -14,7 +14,20 @@ A load has three steps:
 
 At a reload, a virtual server with unchanged text is not parsed again: a cached `KnownBlock` takes the place
 of its draft (see `known_blocks`). If steps 2 or 3 find that a cached block is stale, they raise
-`StaleCache`, and the load starts again without that block.
+`StaleCache`, and the load starts again without that block. The rules of the cache are:
+
+- A cached block is the finished virtual server, including what the side file has added.
+- So if both files have a head, its blocks are reused only together, and only if none has changed.
+- A service is not cached if only the side file has it, if it has caused a diagnostic (which the next load
+  must report again), or if it depends on more than its text and the `BuildContext` (see `_is_cacheable`).
+- If the `BuildContext` has changed, all cached blocks are stale.
+
+Three different things are named `context`:
+
+- `top.context` is the reader's level of include checks, during the parsing.
+- The `context` of a real server's or check's draft is a `CheckContext`: the server's endpoint, and the
+  tracked files and BFD sessions that a check can name.
+- The `context` of step 3 is a `BuildContext`: the groups, access lists and global defaults.
 """
 
 from __future__ import annotations
@@ -293,6 +306,7 @@ class _Loader:
             assert self.last_cache is not None
             raise StaleCache(self.last_cache.without(changed))
         uncacheable = self._merge_side_blocks(main)
+        # `main[head]` exists even if only the side file has the head: the merge has added it to `main`.
         for head, blocks in side.items():
             self._record_joint_key(head, main[head], blocks, is_cacheable=head not in uncacheable)
         self.top.values["virtual_servers"] = self.main
@@ -302,6 +316,8 @@ class _Loader:
 
     def _merge_side_blocks(self, main: dict[Service, list[ServiceBlock]]) -> set[Service]:
         """Apply each block of the side file to its matches in `main`, or add it as a new virtual server.
+
+        A new virtual server is added both to the argument `main` and to `self.main`.
 
         Return the heads that must not be cached: the new ones, and those with a diagnostic from the merge,
         which the next load must report again."""
@@ -504,6 +520,8 @@ def _copy_servers_to(drafts: list[Draft], service: Draft) -> Iterator[Draft]:
     """Yield copies of the side file's backups or pools, for a virtual server of the main file."""
     for draft in drafts:
         assert draft.where is not None
+        # `RepeatedServer` only serves to copy the draft, with `service` as its parent. Each service needs its
+        # own copy, because completing a draft changes it.
         yield RepeatedServer(draft, draft.context.server, draft.title, draft.where).draft(service)
 
 

@@ -38,6 +38,7 @@ class Components:
     """A list of components, whose methods call each component in turn.
 
     An exception of one component is logged or reported as a problem, and does not affect the others.
+    Only `review_reload` lets an exception pass to its caller, and then asks no further component.
     """
 
     def __init__(self, *components: Component, config: Callable[[], Config] = Config) -> None:

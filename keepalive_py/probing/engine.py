@@ -11,6 +11,9 @@ The life of a job:
                      |         ^                              |
                      v         |                              v
                      StartQueue, while at a limit        each due subscription's `report`
+
+The job waits in one of two timer wheels. `reactor.wheel` has the timeouts and the jobs with `is_retry`, and
+is served first. `reactor.routine` has all other jobs. So an overload delays routine checks first.
 """
 
 from __future__ import annotations
@@ -225,10 +228,12 @@ class Engine:
         if job is None or subscription.suspended:
             return
         # A shared job may be running for another subscription only. Then this subscription is not yet due.
-        # `due_after_failure` is the latest time for the following run, should the next verdict be a failure.
+        # `due_after_failure` has two effects, and only if the next verdict is a failure. It is the latest
+        # time for the run after that verdict. And if that time has passed, the run has a retry's priority.
         if job.running and subscription.due <= now:
-            subscription.due_after_failure = now
+            subscription.due_after_failure = now  # asks for the extra run
         elif has_failed:
+            # Save the time of the regular run, which `run_now` overwrites.
             subscription.due_after_failure = min(subscription.due, subscription.due_after_failure)
             job.is_retry = True
             self.run_now(subscription)
@@ -356,6 +361,8 @@ class Engine:
             self._queue.count_child(job, 1)
         late = now - job.due
         statistics.late.add(late if late > 0.0 else 0.0)
+        # `timed_runs` counts the running probes and VRRP's running scripts. While there are any, the reactor
+        # wakes up regularly to notice pauses of this process.
         self.reactor.timed_runs += 1
         try:
             job.start(now)
@@ -412,6 +419,7 @@ class Engine:
             except Exception as error:  # it must not cancel the schedule or the other subscriptions
                 self.report_bug(error)
                 delay = subscription.check.delay_loop
+            # A child's interval counts from its start, as keepalived's does for MISC_CHECK.
             due = (started if is_child else ended) + delay
             if delay >= SHORT_STEP_FROM:
                 step = LONG_STEP if delay >= LONG_STEP_FROM else SHORT_STEP

@@ -68,7 +68,9 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     the checkout lacks. Other ignored settings, which `-t` accepts, cause a warning.
     """
     ready = loaded(options, checkout=checkout)
-    blocker = start_blocker(options, ready)
+    blocker = start_blocker(options, ready)  # why the real daemon would not start, or ""
+    # `ready.errors` and `ready.losses` overlap: an error need not lose a setting, and a loss can be a mere
+    # warning. `refused` are the losses that `strict` does not accept, even if the daemon would start.
     refused = [
         problem for problem in ready.losses if problem.severity is Severity.ERROR or is_lost_include(problem)
     ]
@@ -79,6 +81,8 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
             if problem in refused or (blocker and problem in ready.errors)
         ]
         text = "\n".join(render_text(problem, SourceLines(checkout)) for problem in shown) or blocker
+        # The paths differ if the checkout replaces /etc/keepalived. The message then names a directory that
+        # was not read, so say which one was.
         if CONFIG_DIRECTORY in text and checkout.path(CONFIG_DIRECTORY) != CONFIG_DIRECTORY:
             text += f"\n{checkout.directory} stands for {CONFIG_DIRECTORY}, and must have those files"
         raise ConfigError(

@@ -3,6 +3,9 @@
 A new service is a minimal block, or with `like` a copy of another service's block. Its settings and servers
 are applied afterwards. The head of a block is what follows `virtual_server`: an address and port, a firewall
 mark, or a group.
+
+The *side file* (`keepalive_py.conf`) holds our own keywords, so that keepalived can still read the main file.
+A block there extends the main file's blocks with the same head: see `config.build`.
 """
 
 from __future__ import annotations
@@ -126,6 +129,8 @@ def _find_original(
         raise
     # A copy keeps the original's `name`, so in a repeated request `like` also selects the copy. Leave it out.
     others = [service for service in selected if not _matches(service, head, protocol)]
+    # Equal lengths mean that the copy is not among the selected services. If it is, the request is a
+    # repetition that copies nothing, so an ambiguous `like` does no harm.
     if len(others) > 1 and len(others) == len(selected):
         names = ", ".join(vs_name(service.vs) for service in others)
         raise EditError(f"`{like}` selects several services: name one of {names}")
@@ -143,14 +148,19 @@ def _append_minimal(layout: Layout, head: Service, protocol: Protocol | None) ->
 def _insert_copies(
     layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None, settings: Settings
 ) -> Iterator[Splice]:
-    """Yield a copy of each part of the original, in the main file and in the side file."""
+    """Yield a copy of each block of the original, to be inserted after that block.
+
+    - `scope.main`: its blocks in the main file. There are none if only the side file defines the service.
+    - `scope.side`: its own blocks in the side file.
+    - `scope.shared`: blocks of the side file that extend another service too, as a block without `protocol`
+      extends both the TCP and the UDP service with its head.
+    """
     scope = original.scope
     if (head.fwmark is None) != (original.head.fwmark is None):
         raise EditError("only a service with a firewall mark can be like one that has a firewall mark")
     renaming = _renaming(layout, original.head, head)
     overridden = overridden_by(layout, scope, settings)
     has_other_protocol = protocol not in (None, original.vs.protocol)
-    # `shared` are the blocks of the side file that extend other services too.
     for entry in (*scope.main, *scope.side, *scope.shared):
         protocol_lines = entry.named("protocol")
         extends_main_block = bool(scope.main) and entry not in scope.main
@@ -158,6 +168,8 @@ def _insert_copies(
             continue  # without a `protocol` line, it also extends a copy with the same head
         values = {}  # the lines that get another value in the copy
         if protocol is not None and has_other_protocol:
+            # The copy gets its protocol by a rewrite of these lines. Only a block that extends the main file
+            # may have none, because it then applies to any protocol.
             if not all(map(layout.is_editable, protocol_lines)) or not (protocol_lines or extends_main_block):
                 where = layout.position(entry.line.span)
                 raise EditError(f"{where}: a copy with another protocol needs a plain `protocol` line here")
@@ -179,7 +191,12 @@ class _GroupAddresses:
 def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
     """Return how the copy's lines must change, so that a command such as `quorum_down` acts on the copy.
 
-    A firewall mark is treated as a port.
+    That depends on the original's head:
+
+    - An address and port are replaced by the copy's. If the copy is a group, it has no single address, so
+      mentions of the old address are only detected (`address=None`), and the port stays.
+    - For a group, mentions of its members' addresses are only detected, unless the copy has the same group.
+    - A firewall mark is treated as a port without an address.
     """
     if old.endpoint is not None:
         address = new.endpoint.address if new.endpoint else None

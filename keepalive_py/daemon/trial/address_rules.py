@@ -4,6 +4,10 @@ An address's `blocker` says why this node could not serve it. `is_exclusive` mea
 a time, as with VRRP; the other addresses are announced by BGP.
 
 A trial watches the node after a reload. A `critical` finding fails it, and an `unverified` one is only shown.
+
+The *edit* is the difference between the old and the new configuration. A service `is_changed` if the edit
+adds it or changes its own settings. It is *affected* unless it is in `NodeView.unaffected`. Every changed
+service is affected, and some edits, such as those of global settings, affect all: see `find_unaffected`.
 """
 
 from __future__ import annotations
@@ -63,19 +67,23 @@ def _evaluate_existing_addresses(
         where = f"VIP {address}"
         keys_in_use = services.in_use.get(address, [])
         if new is None:
+            # The node no longer manages the address. That is fine unless a service still needs it.
             if keys_in_use:
                 what = "still has services, but this node would never announce or hold it"
                 remedy = "put it back into a `prefix` of bgp_announcer, or into its vrrp_instance"
                 yield critical(Problem("address_lost", what, where, remedy=remedy))
         elif address in services.starting:
-            continue
+            continue  # too early to judge: a service awaits its first checks
         elif has_left_vrrp(old, new):
+            # VRRP can no longer hold it. A changed instance gets some time to become fit.
             if after.age >= VRRP_START_TIME:
                 what = "this node can no longer be its master"
                 yield critical(Problem("address_lost", what, where, new.blocker, "correct its vrrp_instance"))
         elif _is_withheld_from_bgp(new) and not old.blocker and not services.is_emptied(address):
+            # BGP newly withholds it, and not because the file has taken all its servers out of use.
             yield _withdrawal_finding(new, where, services.configured.get(address, []), before, after)
         elif new.state is not AddressState.SERVING and _has_changed_service(after, keys_in_use):
+            # No loss was found, but no client tests the changed service here, as on a VRRP backup.
             yield unverified("gets no clients on this node", where, f"its state is {new.state.value}")
 
 
@@ -109,8 +117,12 @@ def _withdrawal_finding(
 def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
     """Return whether an address was lost for a reason outside the edit. `keys` are its services.
 
-    That is so if the edit concerns none of them and removes no service. It is also so if all its edited
-    services are up, and one of its services has lost its quorum.
+    That is so in two cases:
+
+    - None of them is affected, and the edit removes no service. A removed service is not in `keys`, but its
+      removal could be the cause.
+    - All affected ones are up (`are_edited_up`), so they do not hold the address back now, and one of `keys`
+      has lost its quorum since the change, which explains the loss.
     """
     are_all_unaffected = bool(keys) and all(key in after.unaffected for key in keys)
     if are_all_unaffected and before.services.keys() <= after.services.keys():
