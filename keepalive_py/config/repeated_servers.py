@@ -11,6 +11,7 @@ servers that is a quarter of the time.
 
 A `Draft` is a block as parsed, before its model is built. `values` has its fields, and `written` their
 positions. `title` is the text of its first line, and `head` the parsed address and port on that line.
+`context` is data from outside the block, and `in_extension` says that keepalived does not know the block.
 
 Problems are reported as if each block had been parsed. A block with a diagnostic never becomes a template. If
 a diagnostic occurs while the model is built, the block is built from a draft of its own.
@@ -119,7 +120,8 @@ class RepeatedServers:
     def take(self, line: LogicalLine, service: Draft) -> list[RepeatedServer]:
         """Return the consecutive real servers from `line` on that have a template, and skip their lines.
 
-        If any is returned, the parser still has to consume the opening brace of the first."""
+        The reader has already split the first server's `{` off as a logical line of its own. Skipping does
+        not remove that line, so the parser still has to consume it."""
         lines = self._reader.source_lines(line)
         if lines is None:  # a sequence or a definition has produced the line
             return []
@@ -172,6 +174,7 @@ class RepeatedServers:
         lines = self._reader.source_lines(line)
         if lines is None or closing is None or draft.where is None:
             return
+        # Spans count lines from 1, so the number of the first line is the index at which the body begins.
         match = _FIRST_LINE.fullmatch(lines[line.span.line - 1])
         body = _lines_of_block(lines, line.span.line)
         if match is None or not _has_whole_lines(line, body, closing):

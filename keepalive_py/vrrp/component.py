@@ -1,7 +1,9 @@
 """The daemon's VRRP component. It runs in the main process, and controls the separate VRRP process.
 
 It starts that process (`Supervisor`), sends it the configuration and the results of tracked objects
-(`AllTrackers`), and turns its messages into notifications, events and status.
+(`AllTrackers`), and turns its messages into notifications, events and status. Tracked scripts and other
+objects are watched in this process. So while an instance depends on them (`tracks_results`), heartbeats tell
+the VRRP process that this process is alive.
 
 The node can make an instance give up its addresses in two ways:
 
@@ -240,7 +242,7 @@ class VrrpComponent(Component):
     async def refresh(self) -> None:
         if self._supervisor is not None and time.monotonic() >= self._status_fresh_until:
             self._request_status()
-            self._supervisor.schedule_heartbeats()
+            self._supervisor.schedule_heartbeats()  # an unanswered heartbeat is reported as a problem
             self._status_fresh_until = time.monotonic() + len(self._settings.routers) / INSTANCES_PER_SECOND
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(STATUS_TIMEOUT):
@@ -357,6 +359,8 @@ class VrrpComponent(Component):
 
         They are drained, or their services have no dataplane, or this Python cannot run them.
         """
+        # `blocker_of` says why the node cannot forward one of these addresses. With a dataplane, that makes
+        # an instance only unfit, so no address is tested here.
         tracked: dict[str, list[Address]] = {}
         if self._node.fitness.lacks_dataplane:
             tracked = self._addresses_by_instance(only_tracked=True)
@@ -386,6 +390,7 @@ class VrrpComponent(Component):
             reason = self._node.blocker_of([address for name in members for address in tracked[name]])
             if not reason:
                 continue
+            # `in_use` has the addresses on which a service or a local program may serve clients.
             still_serves = any(not fitness.in_use.isdisjoint(addresses_of[name]) for name in members)
             if not still_serves:
                 unfit.update(dict.fromkeys(members, reason))
@@ -394,7 +399,11 @@ class VrrpComponent(Component):
     # ------------------------------------------------------------ the process
 
     async def _start_process(self, config: Config) -> None:
-        """Start the VRRP process, with the state that keepalived or our previous process has left."""
+        """Start the VRRP process, with the state that keepalived or our previous process has left.
+
+        After a takeover or a restart, only the names of the masters are known. In an upgrade, the old VRRP
+        process is still running, and its states and tracker results take precedence.
+        """
         supervisor = Supervisor(
             self._on_message, self._first_messages, self._on_tick, self._options.pid_file, self._options.host
         )
@@ -408,7 +417,6 @@ class VrrpComponent(Component):
             if router.name in masters
             for tracker in router.trackers
         }
-        # In an upgrade the old VRRP process is still running, and knows all states and results.
         if saved := await supervisor.read_predecessor_state():
             states = {name: router["state"] for name, router in match_saved(saved, routers).items()}
             values = {(kind, name): value for kind, name, value in saved["values"]}
@@ -423,7 +431,8 @@ class VrrpComponent(Component):
         """Return the instances that were masters in keepalived, or when this daemon last stopped.
 
         `keepalive-ctl takeover` offers keepalived's masters for as long as it can roll back (see `handover`).
-        The trackers get a test for that.
+        This method also sets the trackers' `can_roll_back`, because they withhold failures of scripts during
+        that time.
         """
         host = self._options.host
         self._masters_from_keepalived = await asyncio.to_thread(
@@ -541,6 +550,7 @@ class VrrpComponent(Component):
         self._notifications.on_state(change)
         is_master = state == "MASTER"
         was_master = name in self._masters
+        # The sync daemon also needs the role of an instance that has never been master.
         if is_master != was_master or state in ("BACKUP", "FAULT"):
             self._on_role(name, is_master)
         if is_master:

@@ -122,6 +122,7 @@ def _evictions_in_advance(chosen: list[Eviction], ranges: Mapping[PortRange, Cou
         if ports in covered_ranges or counts.ratio < PORTS_PRESSURE_RATIO - NEAR_PRESSURE_MARGIN:
             continue
         heavy_users = _heavy_users(counts, is_dropping=False)
+        # A remedy fits if it already shortens the timeouts of all heavy users of this range.
         fitting = [eviction for eviction in for_ports if heavy_users and heavy_users <= eviction.services]
         if fitting:
             further.append(fitting[0]._replace(services=heavy_users, ports=ports))

@@ -45,7 +45,7 @@ TYPE_VERDICT: Final = 0xFFFFFF00  # NFT_DATA_VERDICT
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # in one message, because an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
-SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next_number` and `hash_of`
+SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # a map's key that a rule gets by counting or hashing
 
 # The content of an element, apart from its key: (data, comment). The data is the value of a map (bytes), the
 # chain to jump to in a verdict map (str), or b"" in a plain set.
@@ -116,8 +116,9 @@ class Objects:
 class TableCodec:
     """Encodes the messages for the table with this name.
 
-    `suffix` is appended to the name of each set in the kernel. It is set after a flush of the ruleset, so
-    that our sets do not clash with their old copies in a saved ruleset that the host loads next.
+    `suffix` is appended to the name of each set in the kernel. `NamedTable` sets it after a flush of the
+    ruleset, because the host may next load a saved ruleset with an old copy of our table. That whole file
+    would fail to load if it gave a key in one of our maps another value.
     """
 
     def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
@@ -219,7 +220,8 @@ class TableCodec:
     ) -> Iterator[bytes]:
         """Encode elements of a map that expire, each given as (key, value, milliseconds left).
 
-        `seconds` must be the timeout of the rule that renews them: see `nft_expressions.keep_in`.
+        `seconds` must be the timeout of the rule that renews them. If the rule renewed them for longer,
+        nft(8) could not load its own listing of the map.
         """
         timeout_ms = seconds * 1000
         items = [
@@ -246,9 +248,8 @@ class TableCodec:
         return self._message(nft.DELETE_ELEMENT, nft.ELEMENTS(set=name + self.suffix), NLM_F_ACK)
 
     def _elements(self, kind: int, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
-        # `_around_key` returns the cached bytes before and after a key, and `key.join((head, tail))` puts the
-        # key between them. Written with `map`, this needs no Python call for an element whose bytes are
-        # cached.
+        # Each element is `head + key + tail`, which equals `key.join((head, tail))`. `_around_key` caches the
+        # head and the tail, so with `map` a cached element needs no Python call.
         heads_and_tails = map(_around_key, map(len, elements), elements.values())
         return self._element_messages(kind, name, list(map(bytes.join, elements, heads_and_tails)))
 

@@ -209,13 +209,13 @@ class Endings:
         earlier = self._removed.get(packet.five_tuple) or []
         for index, (usage, needs_logging) in enumerate(earlier):
             if needs_logging and not _is_outside_lifetime(packet.time, usage):
-                earlier[index] = (usage, False)
+                earlier[index] = (usage, False)  # in place, because both 5-tuples share this list
                 # The entry may also be among `present`, if it was removed just after that lookup. Noting it
                 # as logged prevents a second record.
                 self._logged.put(_key(usage), True)
                 return usage
         if present is None or _is_outside_lifetime(packet.time, present):
-            if not earlier:
+            if not earlier:  # otherwise the packet counts as a repeated FIN of a logged connection
                 self.missed += 1
             return None
         if self._logged.get(_key(present)):
