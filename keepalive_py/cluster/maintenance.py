@@ -104,10 +104,12 @@ class MaintenanceLock:
         error = self.keys.unreadable.get(SINGLE_KEY)
         if error:
             raise unavailable(
-                f"the maintenance lock is {error}", "force it if no other node is out of service"
+                f"the maintenance lock is {error}", "use --force if no other node is out of service"
             )
         if not may_acquire(self._node, outage.node if outage else None):
-            raise ApiError(409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or force it")
+            raise ApiError(
+                409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or use --force"
+            )
 
     async def acquire(self, mutation_log: MutationLog, outage: Outage, *, force: bool) -> None:
         """Take the lock. Raises ApiError if another node is out of service, or etcd cannot be asked.
@@ -127,7 +129,7 @@ class MaintenanceLock:
                 if not force:
                     raise unavailable(
                         f"cannot ask etcd whether another node is out of service: {error}",
-                        "force it if none is",
+                        "use --force if no other node is out of service",
                     ) from None
             self._requested_outage = outage
         self.changed.set()

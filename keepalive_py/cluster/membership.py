@@ -320,7 +320,7 @@ class Membership:
         ]
         blocker = departure_blocker(addresses, peers, self.block.min_announcing_nodes)
         if blocker:
-            raise ApiError(409, TOO_FEW_NODES, blocker, "or force it")
+            raise ApiError(409, TOO_FEW_NODES, blocker, "use --force to go ahead anyway")
 
     async def begin_outage(self, action: str, by: str, reason: str, seconds: float, *, force: bool) -> None:
         """Take the maintenance lock. It expires after `seconds`, or never if that is 0."""

@@ -244,7 +244,7 @@ class Publisher:
                 409,
                 "changed",
                 f"version {base.number} has replaced an edit of {self._path}",
-                f"a copy is in {self._local.edit}: make the edit again, or force it",
+                f"a copy is in {self._local.edit}: make the edit again, or use --force",
             )
 
 
@@ -283,7 +283,7 @@ def _outdated_base_error(newest: Version, base: Version | None) -> ApiError:
         "changed",
         f"the file of this node is based on {has}, and the cluster has version {wanted.number}",
         "compare with `keepalive-ctl cluster config diff`, and edit it when this node has that version; "
-        "or force it",
+        "or use --force",
     )
 
 

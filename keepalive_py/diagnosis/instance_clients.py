@@ -108,7 +108,9 @@ class InstanceClients:
         if accepted:
             yield passed(Step.CLIENT, f"{accepted[0].client.address} was accepted at {accepted[0].server}")
         elif not handshakes:
-            yield untested(Step.CLIENT, "none has begun a TCP connection: connect while the doctor waits")
+            yield untested(
+                Step.CLIENT, "no client has begun a TCP connection: connect while the doctor waits"
+            )
             if self._client:
                 self.gaps.append(f"{self._client} was not seen to get through")
         elif listener.problem is None:  # otherwise that problem explains the failures
@@ -137,7 +139,7 @@ class InstanceClients:
         if is_expected or is_refused or is_forwarding_off(instance.family):
             return failed(Step.LISTENER, problem)
         self.gaps.append(f"nothing listens on {addresses[0]}; {GATEWAY_REMEDY}")
-        return untested(Step.LISTENER, "there is none, but the node forwards")
+        return untested(Step.LISTENER, "no program listens, but the node forwards")
 
     def _explain_failures(self, where: str, handshakes: list[Handshake]) -> Problem:
         """Explain the failed connections at the port that has the most.

@@ -343,11 +343,11 @@ class Election:
 
     def _adverts_finding(self) -> Finding:
         if self.is_master and self._is_sending:
-            return passed(Step.ADVERTS, "they leave this node")
+            return passed(Step.ADVERTS, "adverts leave this node")
         if not self.is_master and self.peer_adverts:
             return passed(
                 Step.ADVERTS,
-                f"those of {self.peer_adverts[0].source} arrive on {self.peer_adverts[0].interface}",
+                f"adverts of {self.peer_adverts[0].source} arrive on {self.peer_adverts[0].interface}",
             )
         should_advertise = (
             self._listened_long_enough
@@ -359,16 +359,19 @@ class Election:
             what = "no advert leaves this node"
             remedy = "start the daemon, and let IP protocol 112 out"
             return self._failed(
-                Step.ADVERTS, "vrrp_advert_not_sent", what, "none was seen in two intervals", remedy
+                Step.ADVERTS, "vrrp_advert_not_sent", what, "no advert was seen in two intervals", remedy
             )
         return untested(
             Step.ADVERTS,
-            "none was seen" + ("" if self._listened_long_enough else ": wait longer, with --wait"),
+            "no advert was seen" + ("" if self._listened_long_enough else ": wait longer, with --wait"),
         )
 
     def _address_finding(self) -> Finding:
         if not self._addresses or not self.is_steady:
-            return untested(Step.ADDRESS, "the state has just changed" if self._addresses else "it has none")
+            return untested(
+                Step.ADDRESS,
+                "the state has just changed" if self._addresses else "the instance has no address",
+            )
         if self.is_master:
             tracked = (line.address for line in self._instance.virtual_addresses if line.is_tracked)
             missing = [address for address in tracked if address not in self._host.own_addresses]

@@ -124,7 +124,7 @@ class InstanceDoctor:
             self._gaps.append(
                 f"no daemon runs vrrp_instance {instance.name}, so its state and trackers are unknown"
             )
-            return untested(Step.TRACKERS, "only the daemon knows them")
+            return untested(Step.TRACKERS, "only the daemon knows the results of the trackers")
         is_in_election = (
             not is_steady
             or status["state"] == "INIT"
@@ -133,10 +133,10 @@ class InstanceDoctor:
         if is_in_election:
             self._gaps.append(f"vrrp_instance {instance.name} is in an election: run the doctor again")
         if status["state"] == "INIT":
-            return untested(Step.TRACKERS, "the instance waits for their first results")
+            return untested(Step.TRACKERS, "the instance waits for the first results of its trackers")
         return passed(
             Step.TRACKERS,
-            f"none has failed; {status['state']} with priority {status.get('effective_priority')}",
+            f"no tracker has failed; {status['state']} with priority {status.get('effective_priority')}",
         )
 
     def _listen(self, clients: InstanceClients, wait: float) -> bool:

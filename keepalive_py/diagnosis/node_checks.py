@@ -377,7 +377,7 @@ def firewall_result(family: Family) -> Finding:
             return untested(
                 Step.FIREWALL, f"iptables-legacy has rules that are not read: {', '.join(tables)}"
             )
-    return untested(Step.FIREWALL, "no rule drops all packets; only those of a client show the rest")
+    return untested(Step.FIREWALL, "no rule drops all packets; testing the other rules needs a client")
 
 
 def _forwarding_off(family: Family, link: str, where: str) -> Problem:

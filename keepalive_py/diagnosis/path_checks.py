@@ -229,9 +229,9 @@ class Path:
         if lost:
             yield self._explain_lost_local_addresses(lost)
             # The answer to a large probe could be lost in the same way.
-            yield untested(Step.MTU, "it takes local addresses that are all answered")
+            yield untested(Step.MTU, "the test needs answers to all local addresses")
         else:
-            yield passed(Step.RETURN_PATH, "the local addresses are answered")
+            yield passed(Step.RETURN_PATH, "probes from the local addresses get answers")
             yield from self._mtu_findings(prober)
 
     def _explain_unresolved_next_hop(self) -> Finding:
@@ -293,7 +293,7 @@ class Path:
         if not self._has_tcp_port and not direct.has_arrived:
             return untested(Step.SERVER, "a server answers neither a datagram nor a SYN, which can be right")
         if answer.kind is Kind.REJECTED or not direct.has_arrived:
-            remedy = f"start the server, and open port {self._port} in the firewalls on it and before it"
+            remedy = f"start the server, and open port {self._port} in its firewall and in those on the path"
             evidence = f"{probe.target} {answer}; the route is {self.route}"
             finding = self._failed(
                 Step.SERVER, "server_silent", "the server does not answer", evidence, remedy
@@ -354,7 +354,7 @@ class Path:
     def _mtu_findings(self, prober: Prober) -> Iterator[Finding]:
         small, large = map(prober.answer, self._mtu_probes or (None, None))
         if not small.has_arrived:
-            yield untested(Step.MTU, "it takes a server that answers a SYN with data")
+            yield untested(Step.MTU, "the test needs a server that answers a SYN with data")
             return
         size = self._mtu_probes[1].padding + self._header_size
         if large.kind is Kind.SILENT:
@@ -402,7 +402,7 @@ class Path:
             return self._no_return_route(f"the server answers {self.route.source} directly, but {vip} {how}")
         if self.method is Forwarding.FNAT:
             return None  # `findings` covers it, with the probes from the local addresses
-        return untested(Step.RETURN_PATH, "only a client's connection shows it")
+        return untested(Step.RETURN_PATH, "only a client's connection shows the return path")
 
     def _explain_half_open(
         self, stuck: Sequence[Session], *, is_answering: bool, is_probe_lost: bool

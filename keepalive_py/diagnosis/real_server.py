@@ -198,7 +198,7 @@ def _firewall(host: Host, role: Role) -> tuple[Finding, str]:
 def _listener(role: Role) -> Finding:
     target = role.target
     if role.protocol not in LISTENING or not target.port:
-        return untested(Step.LISTENER, "it is only known for one port of TCP or UDP")
+        return untested(Step.LISTENER, "the test needs a service with a single TCP or UDP port")
     bound = [
         listener.endpoint for listener in listeners(role.protocol) if listener.endpoint.port == target.port
     ]
@@ -291,7 +291,8 @@ def _option_kind(role: Role) -> Finding:
 def _client_address(role: Role) -> Finding:
     if role.server.forwarding is not Forwarding.FNAT:
         return untested(
-            Step.CLIENT_ADDRESS, "the method keeps it; the doctor on a node sees whether a rule does"
+            Step.CLIENT_ADDRESS,
+            "the forwarding method keeps the address; run the doctor on a node to test its NAT rules",
         )
     if role.toa:
         return _option_kind(role)

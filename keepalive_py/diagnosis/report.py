@@ -35,6 +35,11 @@ class Step(enum.Enum):
     MTU = "mtu"
     CLIENT_ADDRESS = "client address"
 
+    @property
+    def label(self) -> str:
+        """The step's name in the doctor's text. JSON has `value`, on which programs rely."""
+        return "return path" if self is Step.RETURN_PATH else self.value
+
 
 class Outcome(enum.Enum):
     """From worst to best. OK: the step was seen to work."""

@@ -34,7 +34,7 @@ def table_finding(
     has_daemon: bool,
 ) -> Finding:
     if table is None:
-        return untested(Step.TABLE, "it cannot be read")
+        return untested(Step.TABLE, "the table cannot be read")
     entry = table.get(service.table_key)
     where = str(service.key)
     serving = sum(bool(destination.weight) for destination in entry.destinations.values()) if entry else 0

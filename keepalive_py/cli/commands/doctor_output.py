@@ -2,7 +2,7 @@
 
 An `Examination` has a `Report` for each service (`reports`) and each VRRP instance (`instances`), and the
 `gaps`: what could not be examined. `report.service` is the title of either kind of report. `report.steps()`
-has the result of each step of the examination, and `step.step.value` is that step's name.
+has the result of each step of the examination, and `step.step.label` is that step's name.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_DETAILED: Final = 3
 def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> str:
     """Return the summary for an examination without problems, with the steps that could not be tested."""
     steps = (step for report in (*instances, *reports) for step in report.steps())
-    skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
+    skipped = dict.fromkeys(step.step.label for step in steps if step.outcome is Outcome.UNTESTED)
     counts = []
     if reports:
         counts.append(pluralize(len(reports), "service"))
@@ -49,9 +49,9 @@ def lines(examination: Examination, daemon_problems: Sequence[Problem], paint: C
         yield report.service
         for step in report.steps():
             for problem in step.problems:
-                yield from problem_lines(step.step.value, problem, report.service, paint)
+                yield from problem_lines(step.step.label, problem, report.service, paint)
             if not step.problems:
-                yield head(step.outcome, step.step.value, paint) + printable("; ".join(step.notes))
+                yield head(step.outcome, step.step.label, paint) + printable("; ".join(step.notes))
     if daemon_problems:
         yield "the daemon also reports"
     for problem in daemon_problems:

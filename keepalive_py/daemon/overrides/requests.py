@@ -64,7 +64,7 @@ def target_of(request: Mapping[str, Any]) -> str:
 def no_such_reason(target: str, reason: str, present: Iterable[str]) -> ApiError:
     reasons = [f"`{other}`" if other else "no reason" for other in dict.fromkeys(present)]
     text = f"{target} has no override with the reason `{reason}`"
-    return ApiError(404, "not-found", text, f"these stay: {_abbreviate(reasons)}")
+    return ApiError(404, "not-found", text, f"the reasons of its overrides are: {_abbreviate(reasons)}")
 
 
 class OverrideRequests:
@@ -283,7 +283,7 @@ class OverrideRequests:
                 409,
                 "would-empty",
                 f"no server would be left that gets connections: {_abbreviate(emptied)}",
-                "bring another server up first, or force it",
+                "bring another server up first, or use --force",
             )
 
     def _refuse_broken_promises(self, new: Sequence[Override]) -> None:
@@ -302,7 +302,7 @@ class OverrideRequests:
                 names_by_effect.setdefault(effect, []).append(vs_name(service.vs))
         if names_by_effect:
             text = "; ".join(f"{effect}: {_abbreviate(names)}" for effect, names in names_by_effect.items())
-            raise ApiError(409, "dataplane-differs", text, "select other virtual servers, or force it")
+            raise ApiError(409, "dataplane-differs", text, "select other virtual servers, or use --force")
 
     async def _wait_applied(self) -> bool:
         """Wait for the table. Returns whether it is as desired."""

@@ -29,7 +29,7 @@ from keepalive_py.system.late_imports import ProgramReplaced
 __all__ = ["ConfigRequests"]
 
 RELOAD_TIMEOUT: Final = 25.0  # seconds
-STOPPING: Final = "the daemon is stopping, and the reload has ended without a verdict"
+STOPPING: Final = "the daemon is stopping, and the reload has ended without a result"
 
 Json = dict[str, Any]
 FindRemoved = Callable[[Config], Awaitable[list[Json]]]  # the running services that a configuration lacks

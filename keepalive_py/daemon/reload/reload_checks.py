@@ -296,7 +296,7 @@ def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]
         new_text = new.capture.texts.get(path, text)  # a file that is no longer read counts as unchanged
         is_emptied = not new_text.strip() and _has_settings(text)
         if is_emptied:
-            yield f"{path} is empty (a comment in it would say that this is meant)"
+            yield f"{path} is empty (if that is intended, put a comment into the file)"
         if new.capture.problems.get(path) is SourceProblem.MISSING:
             lost_file = path
     yield from map(_with_hint, losses)

@@ -123,7 +123,7 @@ class BalancerProblems(Component):
                 yield restricted_failure(label, exit_status)
 
     def _overdue_checks(self) -> Iterator[Problem]:
-        what = "a check has given no verdict for three intervals, so a change of the server goes unnoticed"
+        what = "a check has given no result for three intervals, so a change of the server goes unnoticed"
         for checker in self._balancer.probes.find_overdue():
             server = checker.server
             if server is not None and server.service is not None:

@@ -220,7 +220,7 @@ def evaluate_undecided_services(before: NodeView, after: NodeView) -> Iterator[P
     served = {key.endpoint.address for key, old in before.services.items() if key.endpoint and old.is_up}
     # Of the addresses that were served, those whose state is provisional until checks have their results.
     undecided = {address for address, vip in after.addresses.items() if vip.is_undecided} & served
-    waited = f"no verdict after {after.age:.0f} s"
+    waited = f"no result after {after.age:.0f} s"
     remedy = "correct its servers and health checks, or give the trial more time"
     for key, service in after.services.items():
         if key in after.unaffected or service.is_suspended:

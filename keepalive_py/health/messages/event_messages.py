@@ -161,7 +161,7 @@ def _weight_changed(event: WeightChanged) -> Line:
 def _server_kept(event: ServerKeptDespiteFailure) -> Line:
     return (
         f"Keeping service {_rs(event)} in VS {vs_name(event.vs)} although it is down:"
-        f" depool_threshold {event.vs.depool_threshold}%, {event.serving} of {event.needed} needed serve"
+        f" depool_threshold {event.vs.depool_threshold}%, {event.serving} serving, {event.needed} needed"
     )
 
 

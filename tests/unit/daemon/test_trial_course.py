@@ -317,7 +317,7 @@ async def test_a_trial_lasts_its_time_and_up_to_a_minute_more_for_new_checks(
 ):
     await node.begin()
     node.checks_end_at = checks_take
-    unverified = (f"{WEB}: has new health checks that have not ended (no verdict after 62 s)",) * remarks
+    unverified = (f"{WEB}: has new health checks that have not ended (no result after 62 s)",) * remarks
     assert await node.watch(1.5) == (TrialResult(unverified=unverified), about(lasts))
     assert node.checks.start.await_count == 2  # at the beginning, and at the first look
 

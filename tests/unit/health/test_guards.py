@@ -69,7 +69,7 @@ def test_who_goes_down_beyond_the_threshold_is_held_and_seen_to_be() -> None:
         True,
         True,
     ]
-    why = "depool_threshold 50%, 2 of 2 needed serve"
+    why = "depool_threshold 50%, 2 serving, 2 needed"
     assert [line for line in scenario.logs() if line.startswith("Keeping")] == [
         f"Keeping service {name(host)} in VS {VIP} although it is down: {why}" for host in (3, 4)
     ]

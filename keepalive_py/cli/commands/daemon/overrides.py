@@ -222,7 +222,7 @@ def result_lines(reply: Row) -> Iterator[str]:
         if override.get("cluster"):
             scope += " on all nodes"
         time_left = seconds_left(override)
-        ending = "until it is removed" if time_left is None else f"for {format_duration(time_left)}"
+        ending = "until the override is removed" if time_left is None else f"for {format_duration(time_left)}"
         yield f"{override_target(override)}{scope}: {override_action(override)}, {ending}"
     yield from replaced_lines(reply)
     yield from prevailing_lines(reply)
