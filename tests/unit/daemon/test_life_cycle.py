@@ -245,6 +245,16 @@ async def test_only_a_start_makes_a_hold_critical(rolled_back):
     assert severities(rolled_back.runtime) == []
 
 
+async def test_a_hold_suggests_no_confirmation_that_would_be_refused(node):
+    node.main.write_text("virtual_server 192.0.2.10 80 {\n real_server\n")
+    await node.signal()
+    node.runtime.running.replace(load_at_start(node.runtime.options))
+    await node.runtime.life_cycle.recall()
+    remedies = {problem.kind: problem.remedy for problem in node.runtime.components.problems()}
+    assert "--confirm" not in remedies["config_on_hold"] + remedies["reload_refused"]
+    assert (await node.reload(confirm=True), node.running()) == ("refused", [1, 1])
+
+
 async def test_the_effects_of_a_failed_edit_can_be_accepted_after_the_files_were_restored(node):
     node.edit("blog", 2)
     await node.try_files(FAILURE)
