@@ -283,7 +283,7 @@ class Doctor:
         services = list({service.key: service for service, _ in examined[:MAX_WATCHED]}.values())
         traced: dict[ServiceKey, list[tuple[Connection, TraceResult]]] = {}
         origin = f"from {self._client} " if self._client else ""
-        note = f"none {origin}has arrived in {self._wait:g} s"
+        note = f"no client {origin}has arrived in {self._wait:g} s"
         note += ": connect while the doctor waits (--wait, --client)"
         devices = [link.name for link in checks.host.links.values() if link.is_up and not link.is_loopback]
         with_conntrack = _is_conntrack_in_use(checks, services)

@@ -57,7 +57,9 @@ def test_a_lost_return_route_is_shown_and_explained(chain, capsys):
     assert "no return route through this node" in first
     assert [line for line in others if not line.startswith(" ")] == [f"TCP {VIP[4]}:80"]
     assert any(line.endswith("ip route replace default via 10.3.0.1") for line in others)
-    assert any(line.startswith("  not seen  client          none has arrived in 0.1 s: ") for line in others)
+    assert any(
+        line.startswith("  not seen  client          no client has arrived in 0.1 s: ") for line in others
+    )
 
 
 def examine(chain, *words):

@@ -53,14 +53,19 @@ class Cause(NamedTuple):
 
     api_name: str
     phrase: str
+    remedy: str
 
 
 # The states that a hold can have, the strictest first.
 CAUSES: Final = {
-    State.FAILED: Cause("undone", "has failed its trial"),
-    State.ROLLED_BACK: Cause("rolled_back", "is held by a rollback"),
-    State.REFUSED_BY_HOST: Cause("undone", "was undone by --rollback"),
-    State.REFUSED: Cause("damaged", "is damaged"),
+    State.FAILED: Cause("undone", "has failed its trial", "correct the files, and reload with --trial"),
+    State.ROLLED_BACK: Cause(
+        "rolled_back",
+        "is held by a rollback",
+        "correct the files and reload; `keepalive-ctl reload` with unchanged files applies the edit again",
+    ),
+    State.REFUSED_BY_HOST: Cause("undone", "was undone by --rollback", "fix the cause, and reload"),
+    State.REFUSED: Cause("damaged", "is damaged", "correct the files, and reload"),
 }
 # The holds in these states also refuse reloads, with this kind of reason. The other holds need not: a reload
 # finds damage, or a step that the kernel refuses, by itself.
@@ -87,6 +92,10 @@ class Hold:
         files = f"{first} and {len(others)} more" if others else first
         phrase = CAUSES[self.state].phrase
         return f"the edit of {files} {phrase}: {self.why}"
+
+    @property
+    def remedy(self) -> str:
+        return CAUSES[self.state].remedy
 
     def as_json(self) -> Json:
         cause = CAUSES[self.state].api_name

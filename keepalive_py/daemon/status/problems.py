@@ -161,14 +161,12 @@ class BalancerProblems(Component):
         """Yield the problems of the last reload, and of files on hold: files that a start must not run."""
         rejected = self._life_cycle.rejected
         holds = self._life_cycle.holds
-        # Only a reload finds out whether a confirmation would help: damaged files may not run at all.
-        remedy = "correct the files if needed; `keepalive-ctl reload` then applies them, or says why not"
         if holds and self._life_cycle.has_started_on_hold:
             what = "the daemon has started with an earlier configuration, because the files are on hold"
-            yield Problem("config_on_hold", what, "", holds[0].summary, remedy, Severity.CRITICAL)
+            yield Problem("config_on_hold", what, "", holds[0].summary, holds[0].remedy, Severity.CRITICAL)
         elif holds and rejected is None:
             what = "an earlier configuration runs, also after a restart, because the files are on hold"
-            yield Problem("config_on_hold", what, "", holds[0].summary, remedy)
+            yield Problem("config_on_hold", what, "", holds[0].summary, holds[0].remedy)
         if rejected is None:
             return
         validation = rejected.verdict

@@ -245,6 +245,22 @@ async def test_only_a_start_makes_a_hold_critical(rolled_back):
     assert severities(rolled_back.runtime) == []
 
 
+async def test_the_remedy_of_a_hold_fits_its_cause(rolled_back):
+    def remedy():
+        problems = rolled_back.runtime.components.problems()
+        return next(problem.remedy for problem in problems if problem.kind == "config_on_hold")
+
+    assert remedy().endswith("with unchanged files applies the edit again")
+    await rolled_back.reload()
+    assert rolled_back.running() == [2, 1]
+
+    rolled_back.edit("blog", 3)
+    await rolled_back.try_files(FAILURE)
+    rolled_back.runtime.running.replace(load_at_start(rolled_back.runtime.options))
+    await rolled_back.runtime.life_cycle.recall()
+    assert remedy() == "correct the files, and reload with --trial"
+
+
 async def test_a_hold_suggests_no_confirmation_that_would_be_refused(node):
     node.main.write_text("virtual_server 192.0.2.10 80 {\n real_server\n")
     await node.signal()
