@@ -1,4 +1,4 @@
-"""Give each commit a version that is higher than those before it: 0.8.0.post20260102030405+812.g17195ca.
+"""Give each commit a version that is higher than those before it: 0.9.0.post20260102030405+812.g17195ca.
 
 The first number after the series is the time of the commit in UTC. Unlike tags and the number of commits, it
 is also known in a shallow clone and in an archive. The number of commits orders those of the same second.
@@ -10,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-SERIES = "0.8.0"
+SERIES = "0.9.0"
 ROOT = Path(__file__).resolve().parent
 VERSION_FILE = ROOT / "keepalive_py" / "_version.py"
 ARCHIVED_COMMIT = "$Format:%ct %H$"  # `git archive` fills this in (.gitattributes)

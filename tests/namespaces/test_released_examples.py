@@ -30,7 +30,8 @@ def run_python(*words, cwd, niceness=0):
 
 
 def test_the_test_suite(release):
-    count = {"401787d": 23, "f41109b": 24, "349945e": 24, "6e4e183": 24, "7f074a8": 24}.get(release, 16)
+    counts = {"401787d": 23, "f41109b": 24, "349945e": 24, "6e4e183": 24, "7f074a8": 24, "56a5c93": 24}
+    count = counts.get(release, 16)
     assert f"{count} passed" in run_python(
         "-m", "pytest", "-p", "no:cacheprovider", cwd=source_of(release) / "examples/testing"
     )

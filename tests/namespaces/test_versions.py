@@ -30,7 +30,7 @@ def test_versions_rise(tmp_path, monkeypatch):
     (tmp_path / "full").mkdir()
     for name in ("setup.py", ".gitattributes"):
         shutil.copy(ROOT / name, tmp_path / "full")
-    versions = ["0.1.0", "0.7.0.post20270101075025+1706.g7f074a8", version("full")]
+    versions = ["0.1.0", "0.8.0.post20270102085657+2375.g56a5c93", version("full")]
     shell("git init -q full && git -C full add .")
     for _ in range(2):
         commit("2027-01-09T12:00:00+0900")
@@ -41,10 +41,10 @@ def test_versions_rise(tmp_path, monkeypatch):
     shell("git -C full archive --prefix archive/ HEAD | tar -x")
     versions += [version("shallow"), version("archive")]
 
-    assert versions[-1].startswith("0.8.0.post20270110000000+")
+    assert versions[-1].startswith("0.9.0.post20270110000000+")
     for older, newer in pairwise(versions):
         assert Version(older) < Version(newer)
         shell(f"dpkg --compare-versions {older}+debian13 lt {newer}+debian12")
 
     monkeypatch.setenv("PATH", "/none")
-    assert version("full") == "0.8.0"  # a clone can be installed without git
+    assert version("full") == "0.9.0"  # a clone can be installed without git

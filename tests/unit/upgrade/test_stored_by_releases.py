@@ -29,6 +29,7 @@ from keepalive_py.daemon.overrides import store
 from keepalive_py.daemon.reload.earlier_pin import PIN, parse_pin
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.daemon.stored_data import Owner, owner_of
 from keepalive_py.dataplane.service_ownership import owned_before
 from keepalive_py.errors import KeepaliveError
@@ -103,6 +104,10 @@ READERS = {
     "vrrp-drain.json": (lambda state: drains(state, "drains.json"), {"all": DRAIN}),
     "config/N.json": (generations, [("generation 1", True, True), *[("files", True, True)] * 2]),
     "config/pin.json": (lambda state: state.load(PIN, lambda saved: parse_pin(saved)[0]), 1),
+    "config/held.json": (
+        lambda state: [(hold.state.value, list(hold.edit)) for hold in loaded(Holds(state)).all],
+        [("rolled_back", ["/run/node/keepalived.conf"])],
+    ),
     "health.json": (
         lambda state: bool(state.load(health_store.FILE, lambda saved: health_store._parse(saved, 0, 0))),
         True,
