@@ -2,7 +2,7 @@
 
 | file | contents |
 |---|---|
-| `configuration`, `blocks` | `load`, `diff` and `lint`, and the read-only view of virtual servers |
+| `configuration`, `blocks`, `vrrp_blocks` | `load`, `diff` and `lint`, and read-only views of blocks |
 | `editor` | edits of the files that leave all other bytes unchanged |
 | `checks`, `monitor`, `events` | health checks in the caller's event loop |
 | `control`, `connection`, `health` | the client of a running daemon |
@@ -14,17 +14,19 @@ from keepalive_py.cli.client import NotAnswered, RequestRejected
 from keepalive_py.cli.editing.errors import EditError, FilesChanged
 from keepalive_py.cli.reports import Change
 from keepalive_py.errors import ConfigError, KeepaliveError
-from keepalive_py.library.blocks import Check, DnsPool, RealServer, VirtualServer
+from keepalive_py.library.blocks import Check, CheckKind, DnsPool, RealServer, VirtualServer
 from keepalive_py.library.checks import CheckResult, run_checks, watch_checks
 from keepalive_py.library.configuration import Configuration, Finding, diff, lint, load
 from keepalive_py.library.control import Control, Hold, ReloadRefused, ServerStatus
 from keepalive_py.library.editor import Editor
 from keepalive_py.library.events import Event
+from keepalive_py.library.vrrp_blocks import SyncGroup, Tracker, VirtualAddress, VrrpInstance, VrrpScript
 from keepalive_py.problem import Problem
 
 __all__ = [
     "Change",
     "Check",
+    "CheckKind",
     "CheckResult",
     "ConfigError",
     "Configuration",
@@ -43,7 +45,12 @@ __all__ = [
     "ReloadRefused",
     "RequestRejected",
     "ServerStatus",
+    "SyncGroup",
+    "Tracker",
+    "VirtualAddress",
     "VirtualServer",
+    "VrrpInstance",
+    "VrrpScript",
     "diff",
     "lint",
     "load",

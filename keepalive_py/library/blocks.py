@@ -5,21 +5,36 @@ They are copies of the internal model (`config.model`), so that the model can ch
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, field
 from functools import cached_property
-from types import MappingProxyType
-from typing import Any, TypedDict
+from typing import Any, Literal, NoReturn, TypedDict, cast
 
 from keepalive_py.config import model
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.tools.json_schema import own_settings
 from keepalive_py.health.messages.names import rs_name, vs_name
 
-__all__ = ["Check", "DnsPool", "RealServer", "VirtualServer", "describe_service"]
+__all__ = [
+    "Check",
+    "CheckKind",
+    "DnsPool",
+    "Locator",
+    "RealServer",
+    "VirtualServer",
+    "common_fields",
+    "describe_checks",
+    "describe_service",
+]
 
+CheckKind = Literal[
+    "TCP_CHECK", "HTTP_GET", "SSL_GET", "MISC_CHECK", "SMTP_CHECK", "DNS_CHECK", "UDP_CHECK", "PING_CHECK",
+    "FILE_CHECK", "BFD_CHECK", "TOA_CHECK", "AGENT_CHECK", "REDIS_CHECK", "EXPECT_CHECK", "PYTHON_CHECK",
+    "MYSQL_CHECK", "PGSQL_CHECK", "LDAP_CHECK", "GRPC_CHECK",
+]  # fmt: skip
+ProtocolName = Literal["TCP", "UDP", "SCTP"]
 Locator = Callable[[Span], Span]  # maps a position in a rendered text to the position in its template
 
 
@@ -27,7 +42,7 @@ Locator = Callable[[Span], Span]  # maps a position in a rendered text to the po
 class Check:
     """A health check. `kind` is the keyword of its block, such as HTTP_GET."""
 
-    kind: str
+    kind: CheckKind
     settings: Mapping[str, Any] = field(repr=False, hash=False)
     file: str
     line: int
@@ -70,7 +85,7 @@ class VirtualServer:
     name: str | None
     address: str | None
     port: int | None
-    protocol: str | None
+    protocol: ProtocolName | None
     fwmark: int | None
     group: str | None
     real_servers: tuple[RealServer, ...] = field(repr=False)
@@ -82,7 +97,10 @@ class VirtualServer:
 
 class _Settings(Mapping[str, Any]):
     """The effective values of a block, by keyword. They are converted at the first use, because a large file
-    has a million values."""
+    has a million values.
+
+    The block has the secrets, so a copy by `dataclasses.asdict` or `pickle` gets only the converted values.
+    """
 
     def __init__(self, block: object) -> None:
         self._block = block
@@ -103,11 +121,26 @@ class _Settings(Mapping[str, Any]):
     def __repr__(self) -> str:
         return repr(self._values)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _ReadOnlyDict, (self._values,)
+
+
+class _ReadOnlyDict(dict[str, Any]):
+    """Unlike a `MappingProxyType`, this can be copied, pickled and converted to JSON."""
+
+    def _refuse(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise TypeError("settings are read-only: change the files with an `Editor`")
+
+    __setitem__ = __delitem__ = __ior__ = clear = pop = popitem = setdefault = update = _refuse
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _ReadOnlyDict, (dict(self),)
+
 
 def _frozen(value: Any) -> Any:
     """Return a read-only copy of a JSON value."""
     if isinstance(value, dict):
-        return MappingProxyType({key: _frozen(item) for key, item in value.items()})
+        return _ReadOnlyDict({key: _frozen(item) for key, item in value.items()})
     if isinstance(value, list):
         return tuple(map(_frozen, value))
     return value
@@ -121,8 +154,7 @@ class _Common(TypedDict):
     line: int
 
 
-def _common(block: model.VirtualServer | model.RealServer | model.CheckConfig, locate: Locator) -> _Common:
-    assert block.where is not None
+def common_fields(block: Any, locate: Locator) -> _Common:
     where = locate(block.where)
     return _Common(settings=_Settings(block), file=where.file, line=where.line)
 
@@ -134,12 +166,12 @@ def describe_service(vs: model.VirtualServer, locate: Locator) -> VirtualServer:
         name=vs.name,
         address=None if vs.endpoint is None else str(vs.endpoint.address),
         port=None if vs.endpoint is None else vs.endpoint.port,
-        protocol=None if vs.only_marks else vs.protocol.name,
+        protocol=None if vs.only_marks else cast(ProtocolName, vs.protocol.name),
         fwmark=vs.fwmark,
         group=vs.group,
         real_servers=tuple(_describe_server(vs, rs, locate) for rs in vs.real_servers if not rs.is_pattern),
         dns_pools=tuple(_describe_pool(rs, locate) for rs in vs.real_servers if rs.is_pattern),
-        **_common(vs, locate),
+        **common_fields(vs, locate),
     )
 
 
@@ -150,15 +182,16 @@ def _describe_server(vs: model.VirtualServer, rs: model.RealServer, locate: Loca
         port=rs.endpoint.port,
         weight=rs.weight,
         is_backup=rs.is_backup,
-        checks=_describe_checks(rs, locate),
-        **_common(rs, locate),
+        checks=describe_checks(rs.checks, locate),
+        **common_fields(rs, locate),
     )
 
 
 def _describe_pool(pool: model.RealServer, locate: Locator) -> DnsPool:
     # The label of a pool begins with its DNS name.
-    return DnsPool(name=pool.label.split()[0], checks=_describe_checks(pool, locate), **_common(pool, locate))
+    name = pool.label.split()[0]
+    return DnsPool(name=name, checks=describe_checks(pool.checks, locate), **common_fields(pool, locate))
 
 
-def _describe_checks(rs: model.RealServer, locate: Locator) -> tuple[Check, ...]:
-    return tuple(Check(kind=check.KIND, **_common(check, locate)) for check in rs.checks)
+def describe_checks(checks: Iterable[model.CheckConfig], locate: Locator) -> tuple[Check, ...]:
+    return tuple(Check(kind=cast(CheckKind, check.KIND), **common_fields(check, locate)) for check in checks)

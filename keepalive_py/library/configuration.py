@@ -9,12 +9,11 @@ The `config` of either is None if the files give no configuration that could run
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, field
-from functools import cached_property
-from typing import Literal
+from typing import Any, Literal, NoReturn
 
 from keepalive_py.cli.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
 from keepalive_py.cli.reading import with_checkout
@@ -24,61 +23,106 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import node_of, read
+from keepalive_py.daemon.reload.loading import node_of
 from keepalive_py.daemon.status.selection import is_service
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.library.blocks import VirtualServer, describe_service
+from keepalive_py.library.vrrp_blocks import (
+    SyncGroup,
+    VrrpInstance,
+    VrrpScript,
+    describe_groups,
+    describe_instances,
+    describe_scripts,
+)
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import SUFFIXES, find_template
 from keepalive_py.system.log import diagnostic_line
 
-__all__ = ["Configuration", "FilePath", "Finding", "diff", "lint", "load", "options_for"]
+__all__ = ["Configuration", "FilePath", "Finding", "configuration_of", "diff", "lint", "load", "options_for"]
 
 FilePath = str | os.PathLike[str]
 
 
-@dataclass(frozen=True)
 class _Readings:
-    """The readings behind a `Configuration`."""
+    """The readings behind a `Configuration`. They have the secrets, so they stay out of its copies."""
 
-    options: Options
-    shown: Reading  # the reading whose virtual servers the `Configuration` shows
-    validated: Mapping[str, Reading]  # all readings that were checked for errors, by node
+    def __init__(
+        self,
+        options: Options,
+        shown: Reading,
+        validated: Mapping[str, Reading],
+        read: Callable[[Options], Reading],
+    ) -> None:
+        self.options = options
+        self.shown = shown  # the reading whose blocks the `Configuration` shows
+        self.validated = validated  # all readings that were checked for errors, by node
+        self._read = read
 
     @property
     def nodes(self) -> dict[str, Loaded]:
         return {name: reading.written for name, reading in self.validated.items()}
 
     def read_as(self, node: str) -> Loaded:
-        return read(replace(self.options, config_id=node))
+        return self._read(replace(self.options, config_id=node)).written
+
+    def __deepcopy__(self, memo: object) -> None:
+        """Give `dataclasses.asdict` nothing."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return _NoReadings, ()
+
+
+class _NoReadings:
+    """What a pickle has in place of the readings."""
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        raise ConfigError("a configuration from a pickle lacks its secrets: load the files again")
+
+    def __deepcopy__(self, memo: object) -> None:
+        """Give `dataclasses.asdict` nothing."""
 
 
 @dataclass(frozen=True)
 class Configuration:
-    """A valid configuration. `services` has the real servers of each virtual server, named as in the API."""
+    """A valid configuration. `services` has the real servers of each virtual server, named as in the API.
+
+    `config_ids` are the nodes that `@ID` lines name.
+    """
 
     services: dict[str, list[str]]
     files: tuple[str, ...]
     warnings: tuple[str, ...]
     _loaded: _Readings = field(repr=False, compare=False)
+    virtual_servers: tuple[VirtualServer, ...] = field(default=(), init=False, repr=False, compare=False)
+    vrrp_instances: tuple[VrrpInstance, ...] = field(default=(), init=False, repr=False, compare=False)
+    sync_groups: tuple[SyncGroup, ...] = field(default=(), init=False, repr=False, compare=False)
+    vrrp_scripts: tuple[VrrpScript, ...] = field(default=(), init=False, repr=False, compare=False)
+    config_ids: tuple[str, ...] = field(default=(), init=False, repr=False, compare=False)
 
-    @cached_property
-    def virtual_servers(self) -> tuple[VirtualServer, ...]:
-        shown = self._loaded.shown
-        # `place` maps a position in a rendered text back to its template.
-        return tuple(describe_service(vs, shown.place) for vs in _config_of(shown.written).virtual_servers)
-
-    @property
-    def config_ids(self) -> tuple[str, ...]:
-        """The nodes that `@ID` lines name."""
+    def __post_init__(self) -> None:
+        config = _config_of(self._loaded.shown.written)
+        locate = self._loaded.shown.place  # maps a position in a rendered text back to its template
         named = (loaded.named_ids for loaded in self._loaded.nodes.values())
-        return tuple(sorted(frozenset[str]().union(*named)))
+        vars(self).update(  # the class is frozen
+            _names=_only_names(config),
+            virtual_servers=tuple(describe_service(vs, locate) for vs in config.virtual_servers),
+            vrrp_instances=describe_instances(config, locate),
+            sync_groups=describe_groups(config, locate),
+            vrrp_scripts=describe_scripts(config, locate),
+            config_ids=tuple(sorted(frozenset[str]().union(*named))),
+        )
+
+    def __deepcopy__(self, memo: object) -> Configuration:
+        return self
 
     def virtual_server(self, service: str) -> VirtualServer:
         """Return the virtual server that `service` selects. Raises LookupError unless exactly one matches."""
-        config = _config_of(self._loaded.shown.written)
+        config: Config = vars(self)["_names"]
         pairs = zip(config.virtual_servers, self.virtual_servers, strict=True)
         matches = [view for vs, view in pairs if is_service(vs, service, config)]
         if not matches:
@@ -87,6 +131,19 @@ class Configuration:
             names = ", ".join(view.id for view in matches)
             raise LookupError(f"`{service}` is ambiguous: name one of {names}")
         return matches[0]
+
+    def vrrp_instance(self, name: str) -> VrrpInstance:
+        """Return the VRRP instance with this name. Raises LookupError."""
+        for instance in self.vrrp_instances:
+            if instance.name == name:
+                return instance
+        raise LookupError(f"there is no vrrp_instance `{name}`")
+
+
+def _only_names(config: Config) -> Config:
+    """Return as much of a model as is needed to select its virtual servers, and so nothing secret."""
+    services = tuple(replace(vs, real_servers=()) for vs in config.virtual_servers)
+    return Config(groups=dict(config.groups), virtual_servers=services)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -137,7 +194,17 @@ def load(
     """Read a file or a template as `keepalive-ctl config check` does. Raises ConfigError if a node would not
     start with the file. With `strict`, also raises it if an error would make the daemon ignore a setting."""
     options = options_for(path, values, extra_file, config_id, installed_includes)
-    readings = select_nodes(options, _read)
+    return configuration_of(options, read_node, strict=strict)
+
+
+def configuration_of(options: Options, read: Callable[[Options], Reading], *, strict: bool) -> Configuration:
+    """Return the configuration that `read` gives for the nodes. Raises ConfigError as `load` does."""
+
+    def read_anywhere(node: Options) -> Reading:
+        """What only this host lacks, such as an interface, is just a warning."""
+        return replace(read(node), is_for_this_host=False)
+
+    readings = select_nodes(options, read_anywhere)
     errors = list(merged({name: _blocking_errors(item, strict) for name, item in readings.items()}))
     if errors:
         can_start = not any(_blocking_errors(item, strict=False) for item in readings.values())
@@ -146,19 +213,15 @@ def load(
     # Choose the reading to show: the only one, else this host's, else that of a node which no `@ID` names.
     shown = readings.get("") or readings.get(node_of(options))
     if shown is None:
-        shown = readings.get(OTHER_NODES) or _read(options)
+        shown = readings.get(OTHER_NODES) or read_anywhere(options)
         names = ", ".join(sorted(shown.named_ids))
         warnings.append(f"this host is none of the nodes {names}: pass `config_id` to see the lines of one")
     # That reading can be invalid, as when only the named nodes define a `$NAME`. Then show the first node.
     if shown.ready.config is None:
         shown = next(iter(readings.values()))
     services = _servers_by_service(_config_of(shown.written))
-    return Configuration(services, shown.ready.files, tuple(warnings), _Readings(options, shown, readings))
-
-
-def _read(options: Options) -> Reading:
-    """Read the files for one node. What only this host lacks, such as an interface, is just a warning."""
-    return replace(read_node(options), is_for_this_host=False)
+    loaded = _Readings(options, shown, readings, read_anywhere)
+    return Configuration(services, shown.ready.files, tuple(warnings), loaded)
 
 
 def _blocking_errors(reading: Reading, strict: bool) -> list[Diagnostic]:

@@ -24,7 +24,9 @@ from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
+from keepalive_py.config.keywords.guards import Failures
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.schema.declarations import Keyword, Kind, keywords_of
 from keepalive_py.config.schema.registry import Grammar, Language
@@ -39,6 +41,7 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Switch,
 )
+from keepalive_py.config.tools.plain_values import plain_entry, plain_value
 
 __all__ = ["as_plain", "own_settings", "schema"]
 
@@ -173,7 +176,7 @@ def _add_named_lists(values: Json, config: Config) -> None:
 
 
 def own_settings(block: Any) -> Json:
-    """Return the values of a virtual server, real server or check, without its servers and checks."""
+    """Return the values of a block as the editor takes them, without its servers and checks."""
     if isinstance(block, VirtualServer):
         without_servers = dataclasses.replace(block, real_servers=())
         # `defaults` has what the block sets for its servers and checks, such as `retry`.
@@ -182,14 +185,36 @@ def own_settings(block: Any) -> Json:
         values = _block_to_json(dataclasses.replace(block, checks=()))
     else:
         values = _block_to_json(block)
+    values = _without_quotes(values, type(block))
     if isinstance(block, NetworkCheckConfig):
         values |= {"connect_ip": str(block.target.address), "connect_port": block.target.port}
-    # Return numbers and texts as plain values, and not in the quoted spelling of the file.
+    if isinstance(block, VrrpInstance):
+        # Both keywords set one field, but `unicast_src_ip` also declares that the instance uses unicast.
+        values.pop("mcast_src_ip" if "unicast_src_ip" in block.written else "unicast_src_ip", None)
+        if not block.interface:
+            del values["interface"]
+    # A number stays one, also if its keyword takes further forms, as `persistence_timeout` does.
     for keyword in keywords_of(type(block)):
         value = getattr(block, keyword.into, None)
-        if keyword.name in values and type(value) in (int, str) and not isinstance(keyword.kind, Choice):
-            values[keyword.name] = value
+        if isinstance(values.get(keyword.name), str) and type(value) is int:
+            values[keyword.name] = values[keyword.name] if isinstance(keyword.kind, Choice) else value
     return values
+
+
+def _without_quotes(values: Json, block: type) -> Json:
+    """Convert the values of a block of this class from the spelling of a file to plain values."""
+    kinds = {keyword.name: keyword.kind for keyword in keywords_of(block)}
+    return {name: _plain(kinds.get(name), value) for name, value in values.items()}
+
+
+def _plain(kind: Kind | None, value: Any) -> Any:
+    if isinstance(value, list):
+        return [_plain(kind, item) for item in value]
+    if isinstance(kind, Block):
+        return _without_quotes(value, kind.block)
+    if kind is None or not isinstance(value, str):
+        return value
+    return plain_entry(value) if isinstance(kind, Lines) else plain_value(kind, value)
 
 
 def _extension_to_json(block: Any) -> Json:
@@ -287,6 +312,8 @@ def _head_to_json(kind: Block, block: Any) -> Json:
 def _scalar_to_json(kind: Kind, value: Any, owner: Any) -> Any:
     if isinstance(kind, (Flag, Switch)) or isinstance(value, bool):
         return bool(value)
+    if isinstance(kind, Failures):  # the model has the number of retries, which is one less
+        value += 1
     if isinstance(kind, (Integer, Seconds)):
         return value if kind.low <= value <= kind.high else None  # a value out of range means "not set"
     if isinstance(kind, Choice):

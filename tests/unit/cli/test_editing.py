@@ -290,12 +290,8 @@ def test_a_value_stays_one_value(keyword, text):
     editor.set(keyword, text, server="10.0.0.1")
     assert len(editor.changes()) == 1
     editor.save()
-    check = load(MAIN)._loaded.shown.written.config.virtual_servers[0].real_servers[0].checks[0]
-    assert text in (
-        check.virtualhost,
-        check.urls[0].path,
-        getattr(check.urls[0].regex, "pattern", check.urls[0].regex),
-    )
+    settings = load(MAIN).virtual_server(SHOP).real_servers[0].checks[0].settings
+    assert {**settings, **settings["url"][0]}[keyword.rpartition("/")[2]] == text
 
 
 def test_a_command_with_arguments_is_one_value():
