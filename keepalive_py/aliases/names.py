@@ -29,6 +29,8 @@ IGNORED_KEYWORDS: Final = {
     "virtual_server": {
         "hash_target": "the agent of DPVS hashes by the client's address only",
         "cps": "new connections are not limited: use a firewall rule",
+        "bps_limit": "a limit that the fork has set ends when the daemon changes the service",
+        "cps_limit": "a limit that the fork has set ends when the daemon changes the service",
     },
     "vrrp_instance": {
         "dpdk_interface": "the virtual addresses go to the interface of Linux only: add them to DPVS with"

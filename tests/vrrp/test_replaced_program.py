@@ -6,6 +6,7 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
@@ -113,3 +114,20 @@ def test_a_master_whose_scripts_claim_the_address_stays_master(pair: Pair) -> No
 def test_a_takeover_needs_a_running_program(pair: Pair) -> None:
     with pytest.raises(LabError, match="keepalived does not run"):
         take_over(pair.a)
+
+
+def test_script_security_does_not_hide_a_line_that_keepalived_would_ignore(pair: Pair) -> None:
+    """With a script and without `enable_script_security`, `keepalived -t` always exits with 6."""
+    node = pair.a
+    node.configure(instance("advert_int 2")(150))
+    node.daemon.start()
+    pair.wait("MASTER", "")
+    take_over(node)
+    config = node.daemon.config
+    usable = config.read_text().replace("enable_script_security", "")
+    config.write_text(usable + "control {\n}\n")
+    assert node.space.call(subprocess.call, [Keepalived.program, "-t", "-f", config]) == 6
+    with pytest.raises(LabError, match="Unknown keyword 'control'"):
+        node.space.output([CTL, "takeover", "--back", "--dry-run"])
+    config.write_text(usable)
+    assert "Nothing was changed" in node.space.output([CTL, "takeover", "--back", "--dry-run"])

@@ -22,13 +22,13 @@ from keepalive_py.health.lifecycle import start
 from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import IPVS, Endpoint
-from keepalive_py.plan.desired import desired
+from keepalive_py.plan.desired import desired, place_in, slots
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.pools.members import fill_pools_from_table
 
-__all__ = ["Baseline"]
+__all__ = ["Baseline", "servers_at_weight_zero"]
 
 POLL_INTERVAL: Final = 0.3  # s
 # Seconds to wait for the new daemon's first results. The longest timeout of a tracked script is added.
@@ -58,7 +58,7 @@ class Baseline:
     def __init__(self, old: Running, config: Config) -> None:
         self._config = config
         self._namespace = config.global_defs.net_namespace_ipvs
-        self._has_ipvs = (thread_net() / "ip_vs").exists()  # Opening IPVS would load its module.
+        self._has_ipvs = _has_ipvs()
         # The nftables tables with our names that exist already. `restore` removes only those added later.
         self._initial_nft_tables = self._read_our_nft_tables()
         # keepalived's VRRP state as names with values, such as {"vrrp_script nginx": "GOOD"} (`vrrp_facts`).
@@ -78,7 +78,7 @@ class Baseline:
             asyncio.run(self._remember_table())
 
     async def _remember_table(self) -> None:
-        async with self._ipvs() as ipvs:
+        async with _open_ipvs(self._config) as ipvs:
             table = dict(await ipvs.read())
             self._table = table
             # Compute what a starting daemon would write. It takes the firewall marks of groups, the members
@@ -176,7 +176,7 @@ class Baseline:
                 yield Difference(f"{server} of {key} gets connections, and did not", is_certain=True)
 
     async def _read_present_table(self) -> Table:
-        async with self._ipvs() as ipvs:
+        async with _open_ipvs(self._config) as ipvs:
             return await ipvs.read()
 
     # ------------------------------------------------------------ undoing
@@ -195,7 +195,7 @@ class Baseline:
 
     async def _restore_table(self) -> None:
         before = {key: entry for key, entry in self._table.items() if key in self._wanted}
-        async with self._ipvs() as ipvs:
+        async with _open_ipvs(self._config) as ipvs:
             steps = diff(before, await ipvs.read(), owned=self._wanted.keys())
             refusals = await ipvs.apply(steps)
         if refusals:
@@ -208,14 +208,47 @@ class Baseline:
             return set()
         return set(nft_inventory.named(self._namespace))
 
-    @contextlib.asynccontextmanager
-    async def _ipvs(self) -> AsyncIterator[Dataplane]:
-        marks = FwmarkSettings.of(self._config.global_defs)
-        dataplane = await choose(IPVS, namespace=self._namespace, warn=print, marks=marks)
-        try:
-            yield dataplane
-        finally:
-            await dataplane.close()
+
+def servers_at_weight_zero(config: Config) -> list[str]:
+    """Return the servers that have weight 0 in the IPVS table, but not in the configuration.
+
+    keepalived adds the entries that it needs, and may leave one that exists as it is. Raises KeepaliveError
+    and OSError.
+    """
+
+    async def find() -> list[str]:
+        async with _open_ipvs(config) as ipvs:
+            table = await ipvs.read()
+            marks = allocate(config, NO_MARKS, table) if ipvs.supports_fwmarks else NO_MARKS
+        names = []
+        for vs in config.virtual_servers:
+            for slot in slots(vs, config, marks):
+                key = slot.service.key
+                destinations = table[key].destinations if key in table else {}
+                for rs in vs.real_servers:
+                    server = place_in(slot, rs.endpoint, rs.forwarding)
+                    if rs.weight and server in destinations and not destinations[server].weight:
+                        names.append(f"{server} of {key}")
+        return names
+
+    return asyncio.run(find()) if config.virtual_servers and _has_ipvs() else []
+
+
+def _has_ipvs() -> bool:
+    """Look in /proc, because opening IPVS would load its module."""
+    return (thread_net() / "ip_vs").exists()
+
+
+@contextlib.asynccontextmanager
+async def _open_ipvs(config: Config) -> AsyncIterator[Dataplane]:
+    defs = config.global_defs
+    dataplane = await choose(
+        IPVS, namespace=defs.net_namespace_ipvs, warn=print, marks=FwmarkSettings.of(defs)
+    )
+    try:
+        yield dataplane
+    finally:
+        await dataplane.close()
 
 
 def _servers_with_weight(table: Table, key: ServiceKey) -> set[Endpoint]:

@@ -39,9 +39,9 @@ def check_config(new: Program, arguments: Sequence[str], options: Options, *, is
     if loaded.config is None or loaded.lacks_a_file:
         print_diagnostics(loaded.diagnostics, sys.stderr)
         raise KeepaliveError("the configuration cannot be used")
-    ignored = [diagnostic.summary for diagnostic in loaded.diagnostics if diagnostic.code in IGNORED_LINES]
-    for summary in dict.fromkeys(ignored):
-        step(f"Warning: {summary}")
+    ignored = [_warning(diagnostic) for diagnostic in loaded.diagnostics if diagnostic.code in IGNORED_LINES]
+    for warning in dict.fromkeys(ignored):
+        step(f"Warning: {warning}")
     for problem in loaded.left_out:  # scripts and keys that cannot be used on this host now
         step(f"Warning: {problem}")
     if new is KEEPALIVED_PROGRAM:
@@ -50,6 +50,12 @@ def check_config(new: Program, arguments: Sequence[str], options: Options, *, is
         if not is_forced:
             _run_test_of_keepalived(arguments, loaded.diagnostics)
     return loaded.config
+
+
+def _warning(ignored: Diagnostic) -> str:
+    """Describe an ignored line. A keyword that is not implemented works in a fork, so add the consequence."""
+    notes = ignored.notes if ignored.code == "not-implemented" else ()
+    return ": ".join((ignored.summary, *notes))
 
 
 def _run_keepalived(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -73,10 +79,11 @@ def _check_start_of_keepalived(config: Config) -> None:
 def _run_test_of_keepalived(arguments: Sequence[str], diagnostics: Iterable[Diagnostic]) -> None:
     """Raise KeepaliveError if `keepalived -t` finds errors that would change what the node does."""
     result = _run_keepalived(*arguments, "--config-test")
-    if result.returncode in (NO_ERRORS, LACKS_SCRIPT_SECURITY):
+    if result.returncode == NO_ERRORS:
         return
-    # keepalived would ignore some lines. That is harmless if keepalive-py ignores all of them too.
-    if result.returncode == IGNORES_LINES and _lines_named_in(result.stderr) <= _wrong_lines(diagnostics):
+    # keepalived may ignore some lines. That is harmless if keepalive-py ignores all of them too.
+    is_usable = result.returncode in (IGNORES_LINES, LACKS_SCRIPT_SECURITY)
+    if is_usable and _lines_named_in(result.stderr) <= _wrong_lines(diagnostics):
         return
     errors = result.stderr.strip()
     raise KeepaliveError(f"keepalived has errors in its configuration; {FORCE_HINT}:\n{errors}")

@@ -15,7 +15,7 @@ from typing import Final
 
 from keepalive_py.cli import options as command_line
 from keepalive_py.cli.client import VARIABLE as CONTROL_VARIABLE
-from keepalive_py.cli.takeover.baseline import Baseline
+from keepalive_py.cli.takeover.baseline import Baseline, servers_at_weight_zero
 from keepalive_py.cli.takeover.config_check import check_config
 from keepalive_py.cli.takeover.programs import (
     KEEPALIVE_PY,
@@ -28,6 +28,7 @@ from keepalive_py.cli.takeover.programs import (
 from keepalive_py.cli.takeover.unit_files import ENVIRONMENT, HOOKS, SETTINGS, START, Unit, carried_files
 from keepalive_py.cli.takeover.unit_switch import UnitSwitch, replaced_unit
 from keepalive_py.cli.takeover.vrrp_facts import Facts, read_facts
+from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
 from keepalive_py.daemon.paths import RUN_DIR, control_name, paths
 from keepalive_py.errors import KeepaliveError
@@ -54,6 +55,8 @@ RELEASE_IPVS: Final = "--release-ipvs"
 # keepalived's name as an alias, only journalctl fails.
 FAIL_WITH_ALIAS: Final = r"journalctl"
 FAIL_WITHOUT_ALIAS: Final = r"journalctl|systemctl|service|init\.d|rc\.d"
+# `ip address add` or `ip route add`, also with options and abbreviated. Both fail for something that exists.
+ADDS_BY_IP: Final = re.compile(r"\bip(?:\s+-\S+)*\s+(?:a|ad|add|addr|address|r|ro|route)\s+a(?:dd?)?\b")
 
 
 class Preparation:
@@ -180,16 +183,25 @@ class Preparation:
         else:
             yield from self._unit_differences(self.units)
         yield from self._unit_notes
-        if self._has_scripts_for_start():
+        if any(self._scripts_for_start()):
             yield "scripts: those for a start and for the present state run once more"
         if self.baseline is not None:
             yield from self._differences_from_keepalived(self.baseline)
+        else:
+            for server in servers_at_weight_zero(self.config):
+                yield (
+                    f"Warning: {server} has weight 0, which keepalived may keep although the server is up;"
+                    " return when it serves again, or set its weight with ipvsadm afterwards"
+                )
 
-    def _has_scripts_for_start(self) -> bool:
-        if self.config.global_defs.startup_script:
-            return True
-        blocks = (*self.config.vrrp_instances.values(), *self.config.vrrp_groups.values())
-        return any(any(block.scripts()) for block in blocks)
+    def _scripts_for_start(self) -> Iterator[Script]:
+        """Yield the commands that a start may run, including each of a list (`a; b`)."""
+        scripts = [self.config.global_defs.startup_script]
+        for block in (*self.config.vrrp_instances.values(), *self.config.vrrp_groups.values()):
+            scripts += block.scripts()
+        scripts += [vs.quorum_up for vs in self.config.virtual_servers]
+        for script in filter(None, scripts):
+            yield from (command for command in (script, *script.then) if command.argv)
 
     def _differences_from_keepalived(self, baseline: Baseline) -> Iterator[str]:
         if self.options.keep_table and not self._old_keeps_table() and self.config.virtual_servers:
@@ -200,6 +212,11 @@ class Preparation:
             yield f"stop: the services are removed and `omega` runs its scripts, because of {RELEASE_IPVS}"
         for where in find_locations(all_scripts(self.config), self._needs_real_keepalived).values():
             yield f"Warning: {where} needs keepalived's program, init script, journal or number of processes"
+        for where in find_locations(self._scripts_for_start(), _adds_by_ip).values():
+            yield (
+                f"Warning: {where} runs again, and `ip` fails to add what exists, which `status` reports;"
+                " use `ip address replace` or `ip route replace`"
+            )
         if baseline.facts is None:
             yield "Warning: keepalived writes no dump, so each tracked script has to succeed"
         for name in baseline.lost():
@@ -258,6 +275,10 @@ class Preparation:
         defs = self.config.global_defs
         fifos = (defs.notify_fifo, defs.vrrp_notify_fifo, defs.lvs_notify_fifo)
         return (running or self.old).readers_of({fifo.path for fifo in fifos if fifo and fifo.script})
+
+
+def _adds_by_ip(line: str) -> bool:
+    return ADDS_BY_IP.search(line) is not None
 
 
 def _describe_copied_settings(

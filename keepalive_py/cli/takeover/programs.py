@@ -316,6 +316,19 @@ def send(pids: Iterable[int], number: signal.Signals) -> None:
             os.kill(pid, number)
 
 
+def handles_signal(pid: int, number: signal.Signals) -> bool:
+    """Tell whether a process has a handler for a signal, or reads it from a signalfd(2) as keepalived 2 does.
+
+    Raises OSError.
+    """
+    process = Path(f"/proc/{pid}")
+    masks = re.findall(rb"(?m)^SigCgt:\s*(\w+)", (process / "status").read_bytes())
+    for descriptor in (process / "fdinfo").iterdir():
+        with contextlib.suppress(OSError):  # it has been closed
+            masks += re.findall(rb"(?m)^sigmask:\s*(\w+)", descriptor.read_bytes())
+    return any(int(mask, 16) & (1 << (number - 1)) for mask in masks)
+
+
 def has_ended(pid: int) -> bool:
     """Tell whether a process is gone or a zombie. A zombie has no link `exe` any more."""
     return not os.path.exists(f"/proc/{pid}/exe")

@@ -125,6 +125,8 @@ def try_new(plan: Preparation, bridge: VrrpBridge, undo: contextlib.ExitStack) -
     if plan.baseline and not plan.is_forced:
         step("Comparing addresses, table and trackers")
         plan.baseline.compare(find_running(plan.new), plan.control)
+    else:
+        step(f"not verified: whether {plan.new.name} has the same table and results of checks")
 
 
 def retire_old(plan: Preparation, fifo_readers: list[int], pid_files: list[Path]) -> None:

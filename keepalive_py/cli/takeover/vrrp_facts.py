@@ -1,6 +1,7 @@
 """Read the VRRP state of a running program: its instances, addresses and tracker results.
 
-Both keepalived and keepalive-py write this state to a dump file when they get SIGUSR1.
+Both keepalived and keepalive-py write this state to a dump file when they get SIGUSR1. The main process of
+keepalived before 1.2.20 would die of that signal, so the state of such a version stays unknown.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from keepalive_py.cli import options as command_line
-from keepalive_py.cli.takeover.programs import Running, wait_until
+from keepalive_py.cli.takeover.programs import Running, handles_signal, wait_until
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.paths import paths
 from keepalive_py.dataclasses import replace
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
 
 __all__ = ["Facts", "configured_facts", "parse_dump", "read_facts"]
@@ -53,6 +55,8 @@ def read_facts(running: Running, config: Config) -> Facts:
 
     A dump is recognised as new by a changed modification time.
     """
+    if not handles_signal(running.pid, signal.SIGUSR1):
+        raise KeepaliveError(f"{running.program.name} writes no dump, because it does not handle SIGUSR1")
     owner = os.stat(f"/proc/{running.pid}").st_uid
     files = sorted(set(_possible_dump_files(running, config)), key=len, reverse=True)
     written_before = {file: _written_at(file, owner) for file in files}

@@ -9,7 +9,7 @@ from takeover_rig import INSTANCE, SERVICE, Clock, load_config
 
 from keepalive_py.cli.client import RequestRejected
 from keepalive_py.cli.takeover import baseline as module
-from keepalive_py.cli.takeover.baseline import RESULT_TIME, Baseline
+from keepalive_py.cli.takeover.baseline import RESULT_TIME, Baseline, servers_at_weight_zero
 from keepalive_py.cli.takeover.programs import KEEPALIVE_PY
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import KeepaliveError
@@ -239,3 +239,11 @@ def test_a_difference_in_the_table_is_not_awaited(host, before):
     assert len(list(baseline.table_changes())) == (before == ONE_SERVER)
     host.set_table(ONE_SERVER if before == SERVICE else SERVICE)
     assert differences(host, baseline)[1] < 1
+
+
+def test_only_a_weight_of_zero_that_is_not_configured_is_named(host, tmp_path):
+    one_idle = SERVICE.replace("10.0.0.2 80 {", "10.0.0.2 80 {\nweight 0")
+    assert servers_at_weight_zero(load_config(tmp_path, SERVICE)) == []
+    host.set_table(one_idle)
+    assert servers_at_weight_zero(load_config(tmp_path, SERVICE)) == ["10.0.0.2:80 of TCP 192.0.2.10:80"]
+    assert servers_at_weight_zero(load_config(tmp_path, one_idle)) == []

@@ -20,10 +20,11 @@ KEEPALIVED_UNIT = "[Service]\nExecStart=/usr/sbin/keepalived\nExecReload=/bin/ki
 @pytest.fixture
 def host(commands, tmp_path, monkeypatch):
     baseline = SimpleNamespace(facts={}, lost=list, table_changes=list)
-    host = SimpleNamespace(baseline=baseline, pids=[], has_vrrp=False, variables={})
+    host = SimpleNamespace(baseline=baseline, pids=[], has_vrrp=False, variables={}, idle=[])
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(os, "environ", dict(os.environ))
     monkeypatch.setattr(preparation, "Baseline", lambda *_: baseline)
+    monkeypatch.setattr(preparation, "servers_at_weight_zero", lambda _: host.idle)
     monkeypatch.setattr(preparation, "find_pids", lambda _: host.pids)
     monkeypatch.setattr(preparation, "vrrp_sockets", lambda: host.has_vrrp)
     monkeypatch.setattr(preparation, "is_read_only", lambda path: path == "/read-only")
@@ -164,8 +165,8 @@ def test_the_rollback_needs_the_real_keepalived(host, commands):
 
 @pytest.mark.parametrize(
     ("status", "line", "is_forced", "is_accepted"),
-    [(0, 0, False, True), (6, 0, False, True), (5, 1, False, True), (5, 2, False, False),
-     (4, 1, False, False), (4, 1, True, True)],
+    [(0, 0, False, True), (5, 1, False, True), (5, 2, False, False), (6, 1, False, True),
+     (6, 2, False, False), (6, 2, True, True), (4, 1, False, False), (4, 1, True, True)],
 )  # fmt: skip
 def test_keepalived_may_ignore_only_lines_that_we_ignore_too(
     host, commands, capsys, status, line, is_forced, is_accepted
@@ -229,3 +230,31 @@ def test_a_takeover_keeps_the_effect_of_omega(host, line, extra, keeps_table, to
     plan = host.prepare(SERVICE.replace("{", f"{{\n{line}\n", 1), unit="keepalived.service", extra=extra)
     assert plan.options.keep_table is keeps_table
     assert told in "\n".join(plan.differences())
+
+
+@pytest.mark.parametrize(
+    ("command", "is_warned"),
+    [
+        ("ip addr add 192.0.2.10/32 dev lo", True),
+        ("/bin/true; /sbin/ip -6 a a 2001:db8::1 dev lo;", True),
+        ("ip route add 192.0.2.0/24 dev lo", True),
+        ("ip address replace 192.0.2.10/32 dev lo", False),
+    ],
+)
+def test_a_script_that_fails_when_it_runs_again_is_named(host, command, is_warned):
+    scripts = f'{{\nquorum_up "{command}"\nquorum_down "ip route add blackhole 192.0.2.10"\n'
+    lines = list(host.prepare(SERVICE.replace("{", scripts, 1)).differences())
+    assert "scripts: those for a start and for the present state run once more" in lines
+    warnings = [line for line in lines if "use `ip address replace`" in line]
+    assert ["keepalived.conf:2 runs again" in line for line in warnings] == [True] * is_warned
+
+
+def test_the_return_names_the_servers_that_may_keep_weight_zero(host):
+    host.idle = ["10.0.0.1:80 of TCP 192.0.2.10:80"]
+    assert f"Warning: {host.idle[0]} has weight 0" in list(host.prepare(is_back=True).differences())[-1]
+
+
+@pytest.mark.parametrize("keyword", ["bps_limit", "cps_limit"])
+def test_the_end_of_a_limit_of_the_fork_is_announced(host, capsys, keyword):
+    host.prepare(SERVICE.replace("{", f"{{\n{keyword} 100\n", 1))
+    assert f"`{keyword}` is not implemented: a limit that the fork has set ends" in capsys.readouterr().out

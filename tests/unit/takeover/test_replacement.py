@@ -152,3 +152,10 @@ def test_without_systemd_it_waits_until_the_table_is_in_sync(host, monkeypatch):
     take_over(host)
     assert host.run.mock_calls == [call("keepalive-py", "-D", directory="/etc")]
     assert actions(host)[5:10] == ["run", "client.get", "client.get", "client.get", "baseline.compare"]
+
+
+@pytest.mark.parametrize("is_forced", [False, True])
+def test_a_takeover_without_a_comparison_says_so(host, capsys, is_forced):
+    host.plan.is_forced = is_forced
+    take_over(host)
+    assert ("not verified: " in capsys.readouterr().out) == is_forced

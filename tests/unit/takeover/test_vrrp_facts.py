@@ -1,13 +1,16 @@
 """What the takeover reads from the dump of either program."""
 
 import os
+import signal
+import subprocess
+import sys
 from types import SimpleNamespace
 
 import pytest
 from takeover_rig import INSTANCE, load_config
 
 from keepalive_py.cli.takeover import vrrp_facts
-from keepalive_py.cli.takeover.programs import KEEPALIVED_PROGRAM
+from keepalive_py.cli.takeover.programs import KEEPALIVED_PROGRAM, handles_signal
 from keepalive_py.cli.takeover.vrrp_facts import configured_facts, parse_dump, read_facts
 from keepalive_py.errors import KeepaliveError
 
@@ -62,6 +65,7 @@ def read(tmp_path, monkeypatch):
     running = SimpleNamespace(
         program=KEEPALIVED_PROGRAM, pid=os.getpid(), words=[], environment=lambda: variables
     )
+    monkeypatch.setattr(vrrp_facts, "handles_signal", lambda *_: True)
     monkeypatch.setattr(vrrp_facts, "DUMP_TIMEOUT", 0.1)
     monkeypatch.setattr(vrrp_facts, "WRITING_TIME", 3600.0)
 
@@ -89,3 +93,34 @@ def test_a_dump_without_its_last_section_counts_once_it_rests(read):
 def test_an_old_or_unfinished_dump_is_not_read(read, answer):
     with pytest.raises(KeepaliveError, match="the dump of keepalived: not within"):
         read(answer)
+
+
+BLOCKS = "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])"
+READS = "ctypes.CDLL(None).signalfd(-1, (ctypes.c_ulong * 32)(1 << signal.{} - 1), 0)"
+
+
+def start_program(setup):
+    """Start a process that runs this statement, and exits with 0 at the end of its input."""
+    code = f"import ctypes, signal, sys; {setup}; print(flush=True); sys.stdin.read()"
+    child = subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+    assert child.stdout.readline() == b"\n"
+    return child
+
+
+@pytest.mark.parametrize(
+    "setup", ["pass", "signal.signal(signal.SIGUSR1, signal.SIG_IGN)", BLOCKS, READS.format("SIGUSR2")]
+)
+def test_a_program_that_does_not_handle_the_signal_does_not_get_it(tmp_path, setup):
+    with start_program(setup) as child:
+        running = SimpleNamespace(program=KEEPALIVED_PROGRAM, pid=child.pid, words=[], environment=dict)
+        with pytest.raises(KeepaliveError, match="does not handle SIGUSR1"):
+            read_facts(running, load_config(tmp_path, INSTANCE))
+    assert child.returncode == 0
+
+
+@pytest.mark.parametrize(
+    "setup", ["signal.signal(signal.SIGUSR1, print)", f"{BLOCKS}; {READS.format('SIGUSR1')}"]
+)
+def test_a_signal_is_handled_by_a_function_or_a_descriptor(setup):
+    with start_program(setup) as child:
+        assert handles_signal(child.pid, signal.SIGUSR1)
