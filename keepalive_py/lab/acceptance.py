@@ -353,9 +353,11 @@ def run(subject: Subject, say: Callable[[str], None]) -> bool:
         with contextlib.closing(node.network):
             try:
                 say(f"Testing {node}")
-                return all(
-                    _run_step(name, step, node, say) for name, step in Acceptance(node).steps().items()
-                )
+                steps = Acceptance(node).steps()
+                has_passed = all(_run_step(name, step, node, say) for name, step in steps.items())
+                delay = ", which can take two minutes on this kernel" if node.has_fullnat_patches else ""
+                say(f"The test has {'passed' if has_passed else 'failed'}. Removing its network{delay}.")
+                return has_passed
             finally:
                 if node.daemon.child is not None:  # it has been started
                     node.daemon.stop()

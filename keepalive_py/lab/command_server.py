@@ -31,6 +31,7 @@ from keepalive_py.lab.waiting import LabError, eventually
 HOME: Final = Path("/run/keepalive-lab")
 LOCK: Final = Path("/run/keepalive-lab.lock")
 PREFIX: Final = "lab-"  # of the names of the namespaces
+NAMES: Final = ("client", "bridge", "switch1", "switch2", "node1", "node2", "node3", "rs1", "rs2")
 NAMESPACES: Final = Path("/run/netns")
 REPLY_TIMEOUT: Final = 900.0  # seconds between two lines
 
@@ -235,4 +236,5 @@ def remove_names() -> None:
 
 
 def published_names() -> list[str]:
-    return sorted(path.name for path in NAMESPACES.glob(f"{PREFIX}*")) if NAMESPACES.is_dir() else []
+    """Return the namespaces of a lab that exist. Another name with PREFIX may be that of the user's own."""
+    return sorted(PREFIX + name for name in NAMES if (NAMESPACES / (PREFIX + name)).exists())

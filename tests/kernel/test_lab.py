@@ -49,7 +49,7 @@ def test_a_lab_stays_up_serves_and_is_taken_down() -> None:
         ended = lab("down")
     assert ended.returncode == 0, ended.stderr
     assert strangers() == []
-    assert command_server.published_names() == []
+    assert list(command_server.NAMESPACES.glob("lab-*")) == []
 
 
 def test_what_a_killed_lab_left_behind_is_removed() -> None:

@@ -31,6 +31,7 @@ def test_the_nftables_dataplane_is_accepted():
     left_out = [line[10:26].strip() for line in done.stdout.splitlines() if line.startswith("left out")]
     assert left_out == ["client address", "DPVS restarts", "takeover"]
     assert done.stdout.count("\npassed ") == 24
+    assert done.stdout.endswith("\nThe test has passed. Removing its network.\n")
 
 
 def test_it_leaves_a_node_with_services_alone(monkeypatch):
@@ -38,7 +39,8 @@ def test_it_leaves_a_node_with_services_alone(monkeypatch):
     said = []
     assert not acceptance.run(acceptance.Subject(dataplane="nftables"), said.append)
     assert said[1:] == [
-        "FAILED    start           the table is not empty: run this on a node without services"
+        "FAILED    start           the table is not empty: run this on a node without services",
+        "The test has failed. Removing its network.",
     ]
 
 

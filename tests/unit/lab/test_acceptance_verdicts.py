@@ -6,6 +6,7 @@ import pytest
 
 from keepalive_py.cli import ctl
 from keepalive_py.cli.takeover import programs
+from keepalive_py.lab import acceptance, command_server
 from keepalive_py.lab.acceptance import Acceptance
 from keepalive_py.lab.acceptance_network import SERVERS, Reply
 from keepalive_py.lab.waiting import LabError
@@ -48,3 +49,25 @@ def test_options_that_do_not_fit_are_refused(words, error, capsys, monkeypatch):
     monkeypatch.setattr(programs, "unit_of", lambda _: "runner.service")
     assert ctl.main(["lab", "accept", *words.split()]) == 1
     assert error in capsys.readouterr().err
+
+
+def test_the_verdict_comes_before_the_slow_removal_of_the_network(monkeypatch):
+    said = []
+    node = Mock(has_fullnat_patches=True)
+    node.network.close.side_effect = lambda: said.append("removed")
+    monkeypatch.setattr(acceptance, "Node", lambda *_: node)
+    monkeypatch.setattr(Acceptance, "steps", lambda _: {"stop": lambda: "done"})
+    assert acceptance.run(acceptance.Subject(), said.append)
+    assert said[2:] == [
+        "The test has passed. Removing its network, which can take two minutes on this kernel.",
+        "removed",
+    ]
+
+
+def test_other_namespaces_are_not_taken_for_those_of_a_lab(tmp_path, monkeypatch):
+    """The removal of a lab kills the processes in its namespaces."""
+    ours = ["lab-bridge", "lab-client", "lab-node3", "lab-rs1", "lab-switch2"]
+    for name in (*ours, "lab-router", "lab-node1-old", "node1"):
+        (tmp_path / name).touch()
+    monkeypatch.setattr(command_server, "NAMESPACES", tmp_path)
+    assert command_server.published_names() == ours
