@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import sys
 import time
+from pathlib import Path
 
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.config.model import Config, Forwarding
@@ -37,6 +38,7 @@ from keepalive_py.problem import merged
 from keepalive_py.system.state_directory import state_directory
 
 EXIT_FATAL = 1
+IPVS_MODULE = Path("/sys/module/ip_vs")
 
 
 def dry_run(options: Options) -> int:
@@ -44,7 +46,11 @@ def dry_run(options: Options) -> int:
     print_diagnostics(ready.diagnostics, sys.stderr)
     if ready.config is None:
         return ready.exit_status_at_start
-    return asyncio.run(print_plan(ready, options))
+    had_ipvs = IPVS_MODULE.exists()
+    status = asyncio.run(print_plan(ready, options))
+    if IPVS_MODULE.exists() and not had_ipvs:
+        print("the kernel module ip_vs was loaded to test the kernel, and stays", file=sys.stderr)
+    return status
 
 
 async def print_plan(ready: LoadedConfig, options: Options) -> int:

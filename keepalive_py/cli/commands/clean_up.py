@@ -31,6 +31,11 @@ def run(args: argparse.Namespace) -> int:
     if not is_present and args.state_directory != STATE_DIRECTORY:
         raise KeepaliveError(f"{args.state_directory} is not a directory")
     if not is_present:
+        print(
+            f"not verified: {STATE_DIRECTORY} is missing, so addresses, routes and sysctls may stay;"
+            " name the daemon's directory with --state-directory",
+            file=sys.stderr,
+        )
         note_dpvs("the daemon's --state-directory")
     failures = asyncio.run(clean_up(StateDirectory(args.state_directory if is_present else ""), print))
     for text in failures:

@@ -97,6 +97,7 @@ def drain(args: argparse.Namespace) -> int:
     for name in names:
         client.post("/v1/overrides", action="drain", seconds=args.seconds, reason=args.reason, **target(name))
     if not args.wait:
+        print_warning("The drain has begun, and clients may still arrive; --wait waits for its end.")
         return 0
     deadline = time.monotonic() + args.wait
     for name in names:
@@ -158,6 +159,8 @@ async def change_saved(owner: Owner, directory: str, names: list[str], new: Drai
         drains.change(name, new)
     is_saved = await drains.save()
     await drains.close()
+    if is_saved:
+        print_warning("The daemon does not run, so no address changes before its next start.")
     return 0 if is_saved else 1
 
 

@@ -119,10 +119,12 @@ async def register(block: Cluster, name: str, weight: int, seconds: int, *, remo
     try:
         if removes:
             await registrant.remove()
-            print(f"{name.removeprefix(SERVERS)} is not registered now")
+            print(f"{name.removeprefix(SERVERS)} is not registered now", flush=True)
+            print("not verified: the nodes may still send clients to this server", file=sys.stderr)
             return
         await registrant.start()
         print(f"registered as {name.removeprefix(SERVERS)}", flush=True)
+        print("not verified: clients come only if a node has this pool, and its checks pass", file=sys.stderr)
         await registrant.run(stopped, lambda text: print(f"keepalive-ctl: {text}", file=sys.stderr))
     finally:
         await gateway.close()

@@ -254,6 +254,10 @@ def persist(args: argparse.Namespace) -> int:
     content = persistence.files([] if args.remove else modules_of(args))
     for line in persistence.write(content, Path(args.etc)) or ["nothing to change"]:
         print(line)
+    if args.remove:
+        print_error("A loaded module stays until the next boot, or until `keepalive-ctl toa unload`.")
+    else:
+        print_error("This loads no module before the next boot; `keepalive-ctl toa load` does.")
     return EXIT_OK
 
 

@@ -17,9 +17,12 @@ from keepalive_py.announcer.left_addresses import withdraw_left
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
+from keepalive_py.daemon.stored_data import owner_of
 from keepalive_py.dataplane.table_managers import find_managers
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import stored_files
+from keepalive_py.system.listeners import find_listener
+from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.subprocesses import run_blocking
 
 SYSTEMCTL_TIMEOUT = 30.0  # s
@@ -86,9 +89,11 @@ def withdraw(args: argparse.Namespace) -> int:
         print("local routes withdrawn")
     elif not outcome.moved:
         print("keepalive-py has no addresses on this node")
+        if not os.path.isdir(args.state_directory):
+            print(f"not verified: {args.state_directory} is missing; see --state-directory", file=sys.stderr)
     for address in outcome.moved:
         print(f"{address} removed")
-    if outcome.moved:
+    if outcome.moved or had_local_routes:
         print("not verified: this command does not ask the routing daemon", file=sys.stderr)
     for text in outcome.refused:
         print(text, file=sys.stderr)
@@ -105,11 +110,19 @@ def status(args: argparse.Namespace) -> int:
     )
     if not state:
         raise KeepaliveError(f"{args.state_directory} has no status of an announcer")
+    if state.get("running") and _is_silent(args.state_directory):
+        print("not verified: the daemon does not answer, and this is its last record", file=sys.stderr)
     if args.json:
         print_json(aliases.ANNOUNCER.with_former(state))  # adds the field names of earlier releases
     else:
         print("\n".join(lines(state)))
     return 0
+
+
+def _is_silent(directory: str) -> bool:
+    """Tell whether nothing listens on the daemon's control socket. A killed daemon is recorded as running."""
+    owner = owner_of(StateDirectory(directory, lambda text: print(text, file=sys.stderr), read_only=True))
+    return owner is not None and bool(owner.control) and find_listener(owner.control) is None
 
 
 def lines(state: dict[str, Any]) -> Iterator[str]:
