@@ -40,7 +40,8 @@ class ProgramReplaced(KeepaliveError):
     def __init__(self) -> None:
         super().__init__(
             "this needs code that the daemon has not loaded, and the installed version is no longer the"
-            f" running one: upgrade the daemon with `kill -s RTMIN+10 {os.getpid()}`, or restart it"
+            f" running one: upgrade the daemon with `kill -s RTMIN+10 {os.getpid()}`; if the log says"
+            " `Upgrade refused`, correct the cause before any restart"
         )
 
 

@@ -96,7 +96,7 @@ async def find_blocker() -> str:
     if result.status == 0 or (result.status in TOLERATED_STATUSES and "--strict" not in command()):
         return ""
     last = result.out.decode(errors="replace").strip().rpartition("\n")[2]
-    return f"the new program cannot start (status {result.status}): {last}"
+    return f"the new program cannot start (status {result.status}): {last}; correct that before any restart"
 
 
 def check_handover() -> None:

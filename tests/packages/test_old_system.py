@@ -15,6 +15,7 @@ import pytest
 from lab.chain import CHECK, POOLS, VIP, Chain, ask, service
 from lab.debian import LONG, ROOT, Machine, own_cgroup
 from lab.systemd import Systemd
+from releases.conffiles import RELEASED
 
 from keepalive_py.lab.waiting import equal, eventually
 
@@ -285,6 +286,13 @@ def test_the_rpm_needs_nothing_that_the_rpm_of_rhel_7_lacks(built):
         assert set(re.findall(r"rpmlib\((\w+)", needs)) <= {
             "CompressedFileNames", "FileDigests", "PayloadFilesHavePrefix", "PartialHardlinkSets",
         }  # fmt: skip
+
+
+def test_the_configuration_files_of_the_rpms_are_the_released_ones(built):
+    query = ["rpm", "-qp", "--queryformat", "[%{fileflags:fflags}|%{filenames}|%{filedigests}\n]"]
+    listed = subprocess.check_output([*query, *built.glob("*.rpm")], text=True)
+    rows = (line.split("|") for line in listed.splitlines())
+    assert {name: digest for flags, name, digest in rows if "c" in flags} == RELEASED
 
 
 def test_the_contents_are_the_pinned_ones_and_run_on_glibc_2_17(built, newer):

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from releases.conffiles import RELEASED, digests_below
 
 ROOT = Path(__file__).parents[2]
 
@@ -56,3 +57,10 @@ def test_installing_keepalived_leaves_the_package_of_links(tmp_path, has_pin):
     )
     steps = re.findall(r"(?m)^(?:Remv|Inst) \S+", plan)
     assert steps == ([] if has_pin else ["Remv keepalive-py-keepalived", "Inst keepalived"])
+
+
+def test_the_configuration_files_are_the_released_ones():
+    """Every package takes its files in /etc from this directory. `releases.conffiles` has the reason."""
+    assert digests_below(ROOT / "packaging/files") == RELEASED
+    # The package of links has no conffile, because that would outlast its removal.
+    assert not (ROOT / "packaging/links/DEBIAN/conffiles").exists()

@@ -14,7 +14,8 @@ from keepalive_py.cli.commands.daemon.overrides import duration
 POLL_INTERVAL: Final = 0.5  # s
 HINT: Final = """\
 The daemon runs another version. To continue as the installed one:
-  systemctl kill --kill-who=main --signal=RTMIN+10 keepalive-py"""
+  systemctl kill --kill-who=main --signal=RTMIN+10 keepalive-py
+If the log says `Upgrade refused`, correct the cause first: after a restart, the daemon could stay down."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
