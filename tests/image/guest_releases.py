@@ -2,8 +2,8 @@
 
     guest_releases.py taken-over|installed-alone DIRECTORY
 
-DIRECTORY has the packages in `present`, `0.8.0`, `0.7.0` and `keepalived`. The commands come from the pages of the
-manual. lb2 runs a copy of keepalived, so a restart on lb1 would move the address and cut the connections.
+DIRECTORY has the packages in `present`, `0.8.0`, `0.7.0` and `keepalived`. The commands come from the manual.
+lb2 runs a copy of keepalived, so a restart on lb1 would move the address and cut the connections.
 """
 
 from __future__ import annotations

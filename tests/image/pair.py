@@ -60,7 +60,7 @@ def masters() -> list[str]:
 
 
 def serves_since(moment: float) -> bool:
-    """Tell whether exactly one node is master, and the latest new connections since that moment have worked."""
+    """Tell whether exactly one node is master, and the latest connections since that moment have worked."""
     rows = (line.split() for line in LOG.read_text().splitlines())
     results = [row[4] for row in rows if len(row) == 5 and row[3] == "new" and float(row[0]) > moment]
     return results[-SERVED_IN_A_ROW:] == ["ok"] * SERVED_IN_A_ROW and len(masters()) == 1

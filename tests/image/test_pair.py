@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import signal
 import subprocess
 import tempfile
 from collections.abc import Callable
@@ -26,6 +27,7 @@ CACHE = ROOT / "build/image"
 KERNEL = "/usr/bin/linux.uml"  # Debian's user-mode-linux
 RELEASES = {"0.8.0": "56a5c934", "0.7.0": "7f074a85"}
 OURS, LINKS = "keepalive-py", "keepalive-py-keepalived"
+STILL_DRAINED = 5  # an exit status of `undrain`
 
 Steps = dict[str, dict[str, Any]]
 
@@ -163,3 +165,18 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
 def test_a_node_that_had_no_takeover_returns_to_keepalived(tmp_path: Path) -> None:
     packages = {"present": packages_of("HEAD"), "keepalived": cached("keepalived", build_repository)}
     assert_returned(boot(tmp_path, "guest_releases.py", "installed-alone", **packages))
+
+
+@pytest.mark.parametrize("reasons", ["equal", "changing", "absent"])
+def test_a_master_serves_after_every_maintenance_job(reasons: str, tmp_path: Path) -> None:
+    """The program in the image fails if clients are not served after a job."""
+    jobs = boot(tmp_path, "guest_jobs.py", reasons, present=packages_of("HEAD"))
+    assert {name: job["status"] for name, job in jobs.items()} == {
+        "cancelled on lb1": -signal.SIGKILL,
+        "repeated after lb1": STILL_DRAINED if reasons == "changing" else 0,
+        "cancelled on lb2": -signal.SIGKILL,
+        "repeated after lb2": 1,  # lb2 is still drained, so lb1 finds no successor
+        "cancelled while no node is master": -signal.SIGKILL,
+        "undisturbed": 0,
+    }, jobs
+    assert all(job["tables"] == [2, 2] for job in jobs.values()), jobs
