@@ -65,6 +65,8 @@ class Override(TypedDict):
     by_team: bool
     # The override replaces only an override with the same reason.
     keep_others: bool
+    # A token has set the override, and not a user of the control socket.
+    by_token: bool
 
 
 class ListedOverride(Override):

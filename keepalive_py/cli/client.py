@@ -31,13 +31,14 @@ class NotAnswered(KeepaliveError):
 
 
 class RequestRejected(KeepaliveError):
-    """The daemon answered with an error, whose message and hint this holds."""
+    """The daemon answered with an error, whose message and hint this holds. `details` has all its fields."""
 
-    def __init__(self, status: int, error: Mapping[str, str]) -> None:
+    def __init__(self, status: int, error: Mapping[str, Any]) -> None:
         text = error.get("message") or f"HTTP status {status}"
         super().__init__(f"{text}\n  hint: {error['hint']}" if error.get("hint") else text)
         self.status = status
-        self.code = error.get("code", "")
+        self.code: str = error.get("code", "")
+        self.details = error
 
 
 class UnixConnection(http.client.HTTPConnection):

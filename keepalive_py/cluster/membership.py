@@ -286,6 +286,10 @@ class Membership:
     async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
         await _with_api_errors(self._overrides.delete(self._mutation_log, keys, by, reason), LOCAL_HINT)
 
+    def missing_nodes(self) -> list[str]:
+        """Return the nodes that belong to the cluster and do not follow etcd: they are stopped or cut off."""
+        return self._known_nodes.missing()
+
     def drain_blocker(self, drain: str) -> str:
         """Return why the other nodes may still have connections to a draining real server, or "".
 

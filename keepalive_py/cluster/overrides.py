@@ -1,8 +1,8 @@
 """Overrides that apply on all nodes: `keepalive-ctl drain SERVER` on one of them.
 
 The key is `overrides/SERVER` or `overrides/SERVER@SERVICE`, as `keepalive-ctl overrides --json` names them.
-The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `by`, `by_team`, `reason`,
-`keep_others`, `created_at` and `expires_at` (Unix time).
+The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `by`, `by_team`, `by_token`,
+`reason`, `keep_others`, `created_at` and `expires_at` (Unix time).
 
 A *target* is the real server, or the server in one service, that a key names. It can have several overrides,
 of which one prevails. The value's top level is the prevailing override, because earlier releases read only
@@ -48,6 +48,7 @@ FIELDS: Final = (
     ACTION, WEIGHT, REASON, KEEP_OTHERS,
     Field(name="by", doc="The author."),
     Field(name="by_team", type="boolean", doc="A token for some services has set it."),
+    Field(name="by_token", type="boolean", doc="A token has set it."),
     Field(name="created_at", type="number", doc="Unix time."),
     Field(name="expires_at", type="number", doc="Unix time; 0: never."),
 )  # fmt: skip
@@ -177,7 +178,7 @@ def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Over
 
     A local override stays unless a shared override that has just arrived replaces it.
     """
-    new = [override for override in shared if override not in present]
+    new = set(shared).difference(present)
     local = [override for override in present if not override.cluster]
     remaining = [old for old in local if not any(override.replaces(old) for override in new)]
     return [*shared, *remaining]

@@ -4,6 +4,7 @@
 |---|---|
 | `backend` | the interface to the daemon, implemented by `daemon.control_backend` |
 | `reloads` | a request for a reload, and its result |
+| `ending_command` | the command that ends an override, for hints |
 | `event_log` | the recent events of all features |
 | `resources/` | the resources of the API, one file each; `__init__` lists them |
 | `http/` | listeners, routing, roles, requests, limits |

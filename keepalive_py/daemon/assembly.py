@@ -49,6 +49,7 @@ from keepalive_py.daemon.keepalived_beside import KeepalivedBeside
 from keepalive_py.daemon.live_pools import LivePools
 from keepalive_py.daemon.mibs.component import SnmpComponent
 from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
+from keepalive_py.daemon.overrides.successors import Successors
 from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (a reload may need it)
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
@@ -369,6 +370,7 @@ class Assembly:
             self._announcer,
             basic.vrrp,
             VrrpProblems(basic.vrrp),
+            Successors(basic.vrrp, basic.node, basic.event_log, on_drain_ended=self._end_outage),
             # After the announcer, which must withdraw its routes while these addresses still exist.
             LocalAddresses(dataplane.name, state.path),
             LocalSources(dataplane.name),
@@ -485,6 +487,10 @@ class Assembly:
 
     def _withheld_services(self) -> Collection[ServiceKey]:
         return self._access.withheld()
+
+    async def _end_outage(self) -> None:
+        if self.cluster.membership is not None:
+            await self.cluster.membership.end_outage()
 
     def _notify_cluster(self) -> None:
         """Tell the cluster that this node's state has changed. The call needs no events for that."""

@@ -44,6 +44,7 @@ from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.reach import shared_by
 from keepalive_py.daemon.overrides.remaining import keys_named_by, keys_of
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
+from keepalive_py.daemon.overrides.successors import Successors
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.private_files import fill_private_file
 from keepalive_py.daemon.status.context import NO_COUNTERS, AllCounters, SnapshotContext
@@ -418,7 +419,10 @@ class ControlBackend:
     @property
     def _drains(self) -> DrainRequests:
         unmanaged_exports = self._components.get(Announcer).unmanaged_exports
-        return DrainRequests(self._components.get(Node), self._balancer.event_log, unmanaged_exports)
+        successors = self._components.get(Successors)
+        return DrainRequests(
+            self._components.get(Node), self._balancer.event_log, successors, unmanaged_exports
+        )
 
 
 def config_source(options: Options) -> Json:

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from typing import Protocol
+from typing import Final, Protocol
 
-__all__ = ["Entry", "end_of", "reason_to_end", "replaces"]
+__all__ = ["MAX_PER_AUTHOR", "Entry", "account_of", "end_of", "exceeds_limit", "reason_to_end"]
+
+MAX_PER_AUTHOR: Final = 64  # entries of one target
 
 
 class Entry(Protocol):
@@ -26,14 +28,24 @@ class Entry(Protocol):
     def expires_at(self) -> float: ...
 
 
-def replaces(new: Entry, present: Entry, *, keep_others: bool) -> bool:
-    """Tell whether a new entry replaces a present one for the same target.
+def account_of(by: str) -> str:
+    """Return the user or token of an author, which has the form ACCOUNT or "ACCOUNT for PERSON"."""
+    return by.partition(" for ")[0]
 
-    It does if both have the same reason. Unless `keep_others` is set, it also does if either has no reason.
+
+def exceeds_limit(before: Iterable[Entry], after: Iterable[Entry], by: str, *, by_token: bool) -> bool:
+    """Tell whether a request would give its author too many entries for a target.
+
+    A request that adds no more than it replaces is always accepted, because earlier releases have stored
+    longer lists. A token can name any person, so all its entries count together.
     """
-    if new.reason == present.reason:
-        return True
-    return not keep_others and not (new.reason and present.reason)
+
+    def count(entries: Iterable[Entry]) -> int:
+        if by_token:
+            return sum(account_of(entry.by) == account_of(by) for entry in entries)
+        return sum(entry.by == by for entry in entries)
+
+    return count(after) > max(MAX_PER_AUTHOR, count(before))
 
 
 def end_of(entry: Entry) -> float:
@@ -44,13 +56,11 @@ def end_of(entry: Entry) -> float:
 def reason_to_end(entries: Iterable[Entry], caller: str) -> str:
     """Return the reason of the entry that an `undrain` without a reason removes.
 
-    The caller's own entry is preferred, then the entry that expires first, then the newest. `entries` must
-    not be empty.
+    The caller's own entry is preferred, then the one without a reason, then the entry that expires first,
+    then the newest. `entries` must not be empty.
     """
 
-    def rank(entry: Entry) -> tuple[bool, float, float]:
-        # `by` can also have the form "CALLER for NAME", if the caller has acted on behalf of somebody.
-        is_own = entry.by == caller or entry.by.startswith(f"{caller} for ")
-        return not is_own, end_of(entry), -entry.created_at
+    def rank(entry: Entry) -> tuple[bool, bool, float, float]:
+        return account_of(entry.by) != caller, bool(entry.reason), end_of(entry), -entry.created_at
 
     return min(entries, key=rank).reason

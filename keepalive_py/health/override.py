@@ -10,20 +10,19 @@ Overrides do not change health: checks continue, the quorum counts the server as
 no notifications. An override never adds a server to the pool that is down.
 
 The *target* of an override is one virtual server or all of them, and one port of a server or all its ports. A
-target can have one override for each reason; see `actors`. The strictest of them applies, and the others wait
-until it ends.
+target can have one override for each reason, and "no reason" counts as one; see `actors`. The strictest of
+them applies, and the others wait until it ends. `Override.replaces` has the rules by which a new one ends
+another.
 
 If the overrides of several targets match a server:
 
 1. The strictest applies: DISABLE, DRAIN, weight 0, another weight.
 2. Among equally strict overrides the most specific applies: virtual server and port, virtual server, port,
    address alone.
-3. A more specific override that is set later is an *exception* to a broader one, and applies even if it is
-   less strict. If 10.0.0.1 is drained, and 10.0.0.1:80 then gets weight 5, port 80 serves again. In the
-   opposite order, all ports are drained.
-4. A team (a token that is limited to some services) cannot make an exception to an operator's override. A
-   drain cannot make an exception to an override with another reason, and no action can if that override has
-   `keep_others`.
+3. A more specific override that is set later with the same reason is an *exception* to a broader one, and
+   applies even if it is less strict. If 10.0.0.1 is drained, and 10.0.0.1:80 then gets weight 5, port 80
+   serves again. In the opposite order, all ports are drained.
+4. A team (a token that is limited to some services) cannot make an exception to an operator's override.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from keepalive_py import shapes
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.health.actors import end_of, replaces
+from keepalive_py.health.actors import end_of
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
 from keepalive_py.printable import printable
@@ -64,8 +63,8 @@ class Override:
     - `by` names the person or the token that has set the override.
     - `cluster`: the override applies on all nodes of the cluster.
     - `by_team`: a token that is limited to some services has set the override.
-    - `keep_others`: the override replaces only an override with the same reason. The flag also
-      limits the exceptions to this override; see `is_exception_to`.
+    - `by_token`: any token has set the override, and not a user of the control socket.
+    - `keep_others`: the override replaces only an override with the same reason.
     """
 
     action: Action
@@ -79,6 +78,7 @@ class Override:
     cluster: bool = False
     by_team: bool = False
     keep_others: bool = False
+    by_token: bool = False
 
     @property
     def key(self) -> Key:
@@ -101,19 +101,34 @@ class Override:
     def replaces(self, present: Override) -> bool:
         """Tell whether this override ends a present one for the same target.
 
-        `actors.replaces` compares the reasons: they must be equal, or without `keep_others` one may be empty.
+        It does if their reasons are equal, and in two more cases unless it has `keep_others`. A weight or
+        disable without a reason replaces a drain, as when a script cuts the connections that a drain has
+        left. And a weight replaces its author's earlier weight.
         """
         if self.by_team and present.is_locked_for_team(self.by):
             return False
-        return replaces(self, present, keep_others=self.keep_others)
+        if self.reason == present.reason:
+            return True
+        if present.action is Action.DRAIN:
+            return self.action is not Action.DRAIN and not self.reason and not self.keep_others
+        return self._corrects_weight(present)
+
+    def _corrects_weight(self, earlier: Override) -> bool:
+        """Tell whether both are weights of one author, so that their reasons do not matter.
+
+        Weight 0 takes a server out. Everybody is root on the control socket, so only a token proves that the
+        author who brings the server back is the same.
+        """
+        are_weights = self.action is Action.WEIGHT and earlier.action is Action.WEIGHT
+        if not are_weights or self.by != earlier.by or self.keep_others or earlier.keep_others:
+            return False
+        return bool(earlier.weight) or (self.by_token and earlier.by_token)
 
     def is_exception_to(self, broader: Override) -> bool:
         """Tell whether this more specific override applies instead of `broader`."""
         if self.by_team and not broader.by_team:
             return False
-        # For example, a drain of port 80 for "deploy" leaves a disable of the address for "repair" in force.
-        needs_matching_reason = self.action is Action.DRAIN or broader.keep_others
-        if needs_matching_reason and not self.replaces(broader):
+        if self.reason != broader.reason and not self._corrects_weight(broader):
             return False
         # A `created_at` of 0 is the default for an unknown time, so it does not prove which came first.
         return 0 < broader.created_at < self.created_at
@@ -138,6 +153,7 @@ class Override:
             "cluster": self.cluster,
             "by_team": self.by_team,
             "keep_others": self.keep_others,
+            "by_token": self.by_token,
         }
 
     def action_text(self) -> str:
@@ -169,6 +185,7 @@ def from_json(value: Any) -> Override | None:
             cluster=value.get("cluster") is True,
             by_team=value.get("by_team") is True,
             keep_others=value.get("keep_others") is True,
+            by_token=value.get("by_token") is True,
         )
     except (KeyError, TypeError, ValueError, OverflowError):
         return None
@@ -180,6 +197,14 @@ def as_time(value: Any) -> float:
     if not 0 <= seconds < MAX_TIME:
         raise ValueError(f"{value!r} is not a time")
     return seconds
+
+
+def keys_matching(service: str, server: Endpoint) -> tuple[Key, ...]:
+    """Return the targets that include a server of this virtual server, the most specific first."""
+    with_port = str(server)
+    any_port = str(server.address)
+    any_service = ""
+    return (service, with_port), (service, any_port), (any_service, with_port), (any_service, any_port)
 
 
 def with_override(present: Iterable[Override], new: Override) -> list[Override]:
@@ -229,8 +254,10 @@ class Overrides:
     def put(self, override: Override) -> None:
         self.set(override.key, with_override(self.all_of(override.key), override))
 
-    def remove(self, override: Override) -> None:
-        self.set(override.key, [other for other in self.all_of(override.key) if other != override])
+    def remove(self, *ended: Override) -> None:
+        gone = frozenset(ended)
+        for key in dict.fromkeys(override.key for override in ended):
+            self.set(key, [other for other in self.all_of(key) if other not in gone])
 
     def after(self, new: Iterable[Override]) -> Overrides:
         """Return a copy in which the new overrides are set."""
@@ -245,22 +272,30 @@ class Overrides:
         """Return the override that applies to the server."""
         if not self.by_key:
             return None
-        service_name = vs_name(vs)
-        server = str(endpoint)
-        address = str(endpoint.address)
         applying = None
         narrower: list[Override] = []
-        # Go from the most specific target to the broadest, so that the more specific override wins a tie.
-        for key in ((service_name, server), (service_name, address), ("", server), ("", address)):
+        # The most specific target comes first, so that its override wins a tie.
+        for key in keys_matching(vs_name(vs), endpoint):
             overrides = self.all_of(key)
             # If an exception cancels the first override of this target, the next override may still apply.
             for override in overrides:
-                is_stricter = applying is None or override.strictness > applying.strictness
-                if is_stricter and not any(other.is_exception_to(override) for other in narrower):
+                if applying is not None and override.strictness <= applying.strictness:
+                    break
+                if not any(other.is_exception_to(override) for other in narrower):
                     applying = override
-            # Only the prevailing override of a target, the first, can be an exception to broader ones.
-            narrower += overrides[:1]
+            narrower += overrides
         return applying
+
+    def drains_of(self, vs: VirtualServer, endpoint: Endpoint) -> Iterator[Override]:
+        """Yield each drain that must end before the server gets clients, also one that a disable covers."""
+        narrower_weights: list[Override] = []
+        for key in keys_matching(vs_name(vs), endpoint):
+            overrides = self.all_of(key)
+            for override in overrides:
+                is_drain = override.action is Action.DRAIN
+                if is_drain and not any(weight.is_exception_to(override) for weight in narrower_weights):
+                    yield override
+            narrower_weights += (override for override in overrides if override.action is Action.WEIGHT)
 
     def next_timestamp(self, now: float) -> float:
         """Return a unique `created_at` for a new override.

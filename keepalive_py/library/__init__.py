@@ -5,7 +5,7 @@
 | `configuration`, `blocks`, `vrrp_blocks` | `load`, `diff` and `lint`, and read-only views of blocks |
 | `editor` | edits of the files that leave all other bytes unchanged |
 | `checks`, `monitor`, `events` | health checks in the caller's event loop |
-| `control`, `connection`, `health` | the client of a running daemon |
+| `control`, `connection`, `health`, `drain_blocks` | the client of a running daemon |
 
 The package is a thin layer over the code of the `keepalive-ctl` commands.
 """
@@ -17,7 +17,7 @@ from keepalive_py.errors import ConfigError, KeepaliveError
 from keepalive_py.library.blocks import Check, CheckKind, DnsPool, RealServer, VirtualServer
 from keepalive_py.library.checks import CheckResult, run_checks, watch_checks
 from keepalive_py.library.configuration import Configuration, Finding, diff, lint, load
-from keepalive_py.library.control import Control, Hold, ReloadRefused, ServerStatus
+from keepalive_py.library.control import Control, Hold, OverrideWarning, ReloadRefused, ServerStatus
 from keepalive_py.library.editor import Editor
 from keepalive_py.library.events import Event
 from keepalive_py.library.vrrp_blocks import SyncGroup, Tracker, VirtualAddress, VrrpInstance, VrrpScript
@@ -40,6 +40,7 @@ __all__ = [
     "Hold",
     "KeepaliveError",
     "NotAnswered",
+    "OverrideWarning",
     "Problem",
     "RealServer",
     "ReloadRefused",

@@ -7,6 +7,7 @@ import contextlib
 import os
 import secrets
 import time
+import warnings
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
@@ -15,27 +16,32 @@ from typing import Any, Final, Literal
 
 from keepalive_py.cli.client import REPLY_TIMEOUT, VARIABLE, RequestRejected
 from keepalive_py.cli.commands.config.versions import refusal_lines
-from keepalive_py.cli.commands.daemon import overrides
+from keepalive_py.cli.commands.daemon import drain_wait, override_lines
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.library import health
+from keepalive_py.library import drain_blocks, health
 from keepalive_py.library.configuration import FilePath
 from keepalive_py.library.connection import Connection
 from keepalive_py.library.events import Event, follow_events
 from keepalive_py.problem import Problem
 
-__all__ = ["Control", "Hold", "ReloadRefused", "ServerStatus"]
+__all__ = ["Control", "Hold", "OverrideWarning", "ReloadRefused", "ServerStatus"]
 
 POLL_INTERVAL: Final = 0.25  # seconds
 CONFIRM_HINT: Final = "hint: in Python, `--confirm` is `confirm=True`"
 NOT_FOUND: Final = 404
+DEFAULT_REASON: Final = "drained by a program"
 
 Row = dict[str, Any]
 
 
 class ReloadRefused(KeepaliveError):
     """The files were not applied, and the running configuration stays."""
+
+
+class OverrideWarning(UserWarning):
+    """A change of the overrides is stored, but has less effect than the caller may expect."""
 
 
 @dataclass(frozen=True)
@@ -205,13 +211,18 @@ class Control:
         wait: float = 0.0,
     ) -> str:
         """Drain a real server, a virtual address or the node, and return what `keepalive-ctl drain` prints.
-        Raises TimeoutError if connections or routes remain after `wait` seconds; the drain then stays."""
+        Raises TimeoutError if connections or routes remain after `wait` seconds; the drain then stays. If no
+        VRRP peer takes over while it waits for the node, the drain ends, and it raises KeepaliveError."""
         target = _override_target(server, service, vip, node, local)
-        reply = await self._create_override("drain", target, seconds=seconds, reason=reason, force=force)
+        reply = await self._create_override(
+            "drain", target, seconds=seconds, reason=reason, force=force, wait=wait
+        )
         given = {**target, "seconds": seconds, "reason": reason, "force": force}
-        lines = [*overrides.result_lines(reply), *overrides.reach_lines(reply, "drain", given)]
+        lines = [*override_lines.result_lines(reply), *override_lines.reach_lines(reply, "drain", given)]
         if wait:
             lines.append(await self._wait_drained(target, reply, wait))
+        elif not server:
+            lines.append(override_lines.NOT_WAITED)
         return "\n".join(lines)
 
     @contextlib.asynccontextmanager
@@ -224,35 +235,39 @@ class Control:
         node: bool = False,
         local: bool = False,
         seconds: int | None = None,
-        reason: str = "drained by a program",
+        reason: str = DEFAULT_REASON,
         force: bool = False,
         wait: float = 0.0,
     ) -> AsyncIterator[None]:
-        """Drain during an `async with` block, with the arguments of `drain`. Leaving the block ends this
-        drain and no other override. After an exception or a cancellation the drain stays, because the work is
-        not done."""
+        """Drain during an `async with` block, with the arguments of `drain`.
+
+        After an exception or a cancellation the drain stays, because the work is not done. A block that
+        succeeds ends its own drain, and that of an earlier failed block with the same reason. It warns of the
+        overrides that remain.
+        """
         target = _override_target(server, service, vip, node, local)
-        # The daemon keeps one override for each reason. A unique reason keeps this drain apart from all
-        # others, and `keep_others` keeps it from replacing an override that has no reason.
+        reason = reason or DEFAULT_REASON
+        # The daemon keeps one override for each reason, so a unique one keeps this drain apart from others.
         own_reason = f"{reason} ({secrets.token_hex(4)})"
-        reply = await self._create_override(
-            "drain", target, seconds=seconds, reason=own_reason, force=force, keep_others=True
-        )
         try:
-            if wait:
-                await self._wait_drained(target, reply, wait)
-            yield
-        except BaseException as error:
-            error.add_note(
-                f"The drain of {server or vip or 'the node'} stays, with the reason {own_reason!r}."
+            reply = await self._create_override(
+                "drain", target, seconds=seconds, reason=own_reason, force=force, wait=wait, keep_others=True
             )
+            if wait:
+                text = await self._wait_drained(target, reply, wait)
+                _warn([text] if text.startswith(drain_wait.NOT_VERIFIED) else [])
+            yield
+        except GeneratorExit:  # the coroutine is being closed, and cannot await a request
             raise
-        try:
-            await self._connection.delete("/v1/overrides", **target, reason=own_reason)
-        except RequestRejected as error:
-            # "Not found" means that the drain has expired, or that an operator has ended it.
-            if error.status != NOT_FOUND:
-                raise
+        except BaseException as error:
+            note = await drain_blocks.rename(
+                self._connection, target, own_reason, reason, force=force, wait=wait
+            )
+            if note:
+                error.add_note(note)
+            raise
+        own_drain = (reply.get("overrides") or reply["addresses"])[0]
+        _warn_of_remaining(target, await drain_blocks.end(self._connection, target, own_drain, reason))
 
     async def undrain(
         self,
@@ -264,7 +279,8 @@ class Control:
         local: bool = False,
         reason: str | None = None,
     ) -> None:
-        """End an override as `keepalive-ctl undrain` does. With `reason`, end only the override with it."""
+        """End an override as `keepalive-ctl undrain` does. With `reason`, end only the override with it.
+        Warns of the overrides that remain."""
         await self._delete_override(_override_target(server, service, vip, node, local), reason=reason)
 
     async def weight(
@@ -280,9 +296,10 @@ class Control:
     ) -> None:
         """Override the weight of a real server until `enable`."""
         target = _override_target(server, service, vip=None, node=False, local=local)
-        await self._create_override(
+        reply = await self._create_override(
             "weight", target, weight=weight, seconds=seconds, reason=reason, force=force
         )
+        _warn([f"{server}: {line}" for line in override_lines.prevailing_lines(reply)])
 
     async def disable(
         self,
@@ -301,17 +318,27 @@ class Control:
     async def enable(
         self, server: str, *, service: str | None = None, local: bool = False, reason: str | None = None
     ) -> None:
-        """End an override as `keepalive-ctl enable` does. With `reason`, end only the override with it."""
+        """End an override as `keepalive-ctl enable` does. With `reason`, end only the override with it.
+        Warns of the overrides that remain."""
         await self._delete_override(
             _override_target(server, service, vip=None, node=False, local=local),
             reason=reason,
             prefer="disable",  # the action to end if there are several overrides and no `reason`
         )
 
-    async def _create_override(self, action: str, target: Row, *, force: bool, **more: object) -> Row:
-        reply = await self._connection.post(
-            "/v1/overrides", action=action, **target, force=force or None, **more
-        )
+    async def _create_override(
+        self, action: str, target: Row, *, force: bool, wait: float = 0.0, **more: object
+    ) -> Row:
+        body = {"action": action, **target, "force": force or None, **more}
+        successor_seconds = wait if wait and target["node"] and not force else None
+        try:
+            reply = await self._connection.post("/v1/overrides", **body, successor_seconds=successor_seconds)
+        except RequestRejected as error:
+            if error.code != "unknown-field" or not successor_seconds:
+                raise
+            _warn([override_lines.TOO_OLD_TO_WATCH])
+            reply = await self._connection.post("/v1/overrides", **body)
+        _warn([f"{target['server']}: {line}" for line in override_lines.no_effect_lines(reply)])
         return dict(reply)
 
     async def _delete_override(self, target: Row, **query: object) -> None:
@@ -321,7 +348,7 @@ class Control:
         that the server is back.
         """
         try:
-            await self._connection.delete("/v1/overrides", **target, **query)
+            reply = await self._connection.delete("/v1/overrides", **target, **query)
         except RequestRejected as error:
             if error.status != NOT_FOUND or not target["server"]:
                 raise
@@ -332,21 +359,38 @@ class Control:
                     f"no override of {target['server']} with the reason {query['reason']!r} has ended, "
                     f"and that with {', '.join(sorted(others))} stays"
                 ) from None
+            reply = error.details
+        _warn_of_remaining(target, reply)
 
     async def _wait_drained(self, target: Row, created: Row, seconds: float) -> str:
         now = asyncio.get_running_loop().time
         deadline = now() + seconds
         while True:
             listing = await self.get("/v1/overrides")
-            if target["server"]:
-                count, text = overrides.remaining_connections(listing, created["overrides"])
-            else:
-                count, text = overrides.remaining_addresses(listing, target["vip"])
-            if count == 0:
-                return text
-            if now() >= deadline:
-                raise TimeoutError(f"after {seconds:g} s: {text}")
-            await asyncio.sleep(overrides.POLL_INTERVAL)
+            progress = drain_wait.progress_of(
+                listing, target, created.get("overrides") or created["addresses"]
+            )
+            if progress.is_complete:
+                return progress.text
+            if now() >= deadline and not progress.is_watched:
+                raise TimeoutError(f"after {seconds:g} s: {progress.text}")
+            await asyncio.sleep(drain_wait.POLL_INTERVAL)
+
+
+def _warn_of_remaining(target: Row, reply: Mapping[str, Any]) -> None:
+    """Warn of what keeps the target from its configured state. `reply` is that of a deletion."""
+    others = override_lines.other_overrides(reply)
+    lines = [
+        *(f"this still holds: {override_lines.summary(other)}" for other in others),
+        *(f"to end it: {command}" for command in override_lines.ending_commands(others)),
+    ]
+    lines = [*override_lines.limited(lines), *override_lines.no_effect_lines(reply)]
+    _warn([f"{drain_blocks.name_of(target)}: {'; '.join(lines)}"] if lines else [])
+
+
+def _warn(texts: list[str]) -> None:
+    for text in texts:
+        warnings.warn(text, OverrideWarning, stacklevel=2)
 
 
 def _require_runnable_checks(row: Row) -> None:

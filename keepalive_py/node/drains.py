@@ -27,14 +27,14 @@ from functools import partial
 from typing import Any, Final
 
 from keepalive_py.dataclasses import asdict, dataclass
-from keepalive_py.health.actors import end_of, replaces
+from keepalive_py.health.actors import end_of
 from keepalive_py.net import Address
 from keepalive_py.system import disk
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
 from keepalive_py.system.tasks import cancel_and_wait, start_loop, start_task
 
-__all__ = ["ALL", "CLOCK_INTERVAL", "Drain", "Drains"]
+__all__ = ["ALL", "CLOCK_INTERVAL", "Drain", "Drains", "with_drain"]
 
 
 def _rename_times(content: Json) -> Json:
@@ -56,12 +56,16 @@ CLOCK_INTERVAL: Final = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """One drain. Times are Unix time; `expires_at` 0 is never."""
+    """One drain. Times are Unix time; `expires_at` 0 is never.
+
+    `keep_others` is the field of the API's request, by which the library recognizes the drains of its blocks.
+    """
 
     by: str = ""
     reason: str = ""
     created_at: float = 0.0
     expires_at: float = 0.0
+    keep_others: bool = False
 
     def is_active(self, at: float) -> bool:
         return not self.expires_at or at < self.expires_at
@@ -109,8 +113,8 @@ class Drains:
         return [drain for drain in self._by_name.get(name, ()) if drain.is_active(at)]
 
     def change(self, name: str, drain: Drain | None) -> None:
-        """Give an address or ALL this drain alone, or none."""
-        self.set(name, [] if drain is None else [drain])
+        """Give an address or ALL this drain, in place of one with its reason. None ends all its drains."""
+        self.set(name, [] if drain is None else with_drain(self._by_name.get(name, ()), drain))
 
     def set(self, name: str, drains: Sequence[Drain]) -> None:
         """Give an address or ALL these drains and no others. They are saved soon, or by `save`."""
@@ -146,16 +150,11 @@ class Drains:
         self._restore(await reading.result_whenever())
 
     def _restore(self, saved: ByName) -> None:
-        """Merge saved drains into the present ones, which are newer.
-
-        A present drain `replaces` a saved one if both have the same reason, or if either has none.
-        """
+        """Merge saved drains into the present ones, which replace those with the same reason."""
         merged = dict(saved)
         for name, drains in self._by_name.items():
-            older = merged.get(name, ())
-            not_replaced = [
-                old for old in older if not any(replaces(new, old, keep_others=False) for new in drains)
-            ]
+            reasons = {drain.reason for drain in drains}
+            not_replaced = [old for old in merged.get(name, ()) if old.reason not in reasons]
             merged[name] = [*drains, *not_replaced]
         if saved:
             self._replace_all(merged)
@@ -225,6 +224,11 @@ class Drains:
             await asyncio.sleep(CLOCK_INTERVAL)
 
 
+def with_drain(present: Sequence[Drain], new: Drain) -> list[Drain]:
+    """Return the drains that a name has after a new one."""
+    return [*(drain for drain in present if drain.reason != new.reason), new]
+
+
 def _format_entry(drains: Sequence[Drain]) -> Json:
     prevailing, *covered = map(asdict, drains)
     return {**prevailing, COVERED: covered} if covered else prevailing
@@ -243,4 +247,5 @@ def _parse_drain(value: Json) -> Drain | None:
     expires_at = float(value.get("expires_at", 0))
     if not math.isfinite(created_at) or not math.isfinite(expires_at):
         raise ValueError("a time is no number")
-    return Drain(str(value.get("by", "")), str(value.get("reason", "")), created_at, expires_at)
+    keep_others = value.get("keep_others") is True
+    return Drain(str(value.get("by", "")), str(value.get("reason", "")), created_at, expires_at, keep_others)

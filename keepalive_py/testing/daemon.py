@@ -27,6 +27,7 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.requests import OverrideRequests
+from keepalive_py.daemon.overrides.successors import Successors
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.messages.names import vs_name
@@ -460,7 +461,8 @@ class Daemon(Faults, Expectations):
     async def _request_drain(self, request: DrainRequest, address: str | None, title: str) -> None:
         self._require_running()
         self._record_action(f"{title} {address or 'the node'}")
-        requests = DrainRequests(self.runtime.components.get(Node), self.balancer.event_log)
+        components = self.runtime.components
+        requests = DrainRequests(components.get(Node), self.balancer.event_log, components.get(Successors))
         fields = {
             "action": "drain",
             "weight": None,

@@ -13,7 +13,15 @@ from lab.first_day import checks_only, service
 from until import until
 
 from keepalive_py.cli.client import Client
-from keepalive_py.library import Control, Editor, KeepaliveError, NotAnswered, ReloadRefused, RequestRejected
+from keepalive_py.library import (
+    Control,
+    Editor,
+    KeepaliveError,
+    NotAnswered,
+    OverrideWarning,
+    ReloadRefused,
+    RequestRejected,
+)
 from keepalive_py.testing import Answer, Options, self_signed
 
 A, B = "10.0.0.1", "10.0.0.2"
@@ -46,6 +54,17 @@ async def weights(daemon):
     return [each.effective_weight for each in await daemon.servers()]
 
 
+async def succeed_in_block(daemon):
+    async with daemon.drained(A, reason="deployment"):
+        pass
+
+
+async def fail_in_block(daemon, **more):
+    with pytest.raises(ZeroDivisionError):
+        async with daemon.drained(A, reason="deployment", **more):
+            raise ZeroDivisionError
+
+
 async def test_a_name_that_selects_nothing_is_an_error(start, daemon):
     await start()
     with pytest.raises(RequestRejected, match="did you mean `shop`"):
@@ -74,15 +93,64 @@ async def test_overrides(start, daemon, tmp_path):
 async def test_a_drain_ends_only_itself(start, daemon, reason):
     await start()
     await daemon.disable(A, reason=reason)
-    async with daemon.drained(A, reason="deployment"):
-        pass
+    await fail_in_block(daemon)
+    with pytest.warns(OverrideWarning, match="still holds: .*disabled"):
+        await succeed_in_block(daemon)
     assert await weights(daemon) == [None, 1]
+    if reason:  # the failed drain could not take the reason of the disable
+        with pytest.warns(OverrideWarning):
+            await daemon.undrain(A)
     await daemon.enable(A)
     async with daemon.drained(A, reason="deployment"):
-        async with daemon.drained(A, reason="deployment"):
-            pass
+        with pytest.warns(OverrideWarning, match="still holds: .*drained"):
+            await succeed_in_block(daemon)
         assert await weights(daemon) == [0, 1]
     assert await weights(daemon) == [1, 1]
+
+
+async def test_a_block_that_succeeds_ends_the_drains_of_failed_ones(start, daemon):
+    await start()
+    for _ in range(3):
+        await fail_in_block(daemon, seconds=3600)
+    (row,) = (await daemon.get("/v1/overrides"))["overrides"]
+    assert (row["reason"], round(row["expires_at"] - row["created_at"], -2)) == ("deployment", 3600)
+    with warnings.catch_warnings(action="error", category=OverrideWarning):
+        await succeed_in_block(daemon)
+    assert await weights(daemon) == [1, 1]
+
+
+async def test_a_block_leaves_the_drain_of_one_that_fails_meanwhile_and_of_an_operator(start, daemon):
+    await start()
+    with pytest.warns(OverrideWarning, match=f"keepalive-ctl undrain {A} --reason deployment"):
+        async with daemon.drained(A, reason="deployment"):
+            await fail_in_block(daemon)
+    assert await weights(daemon) == [0, 1]
+    await daemon.drain(A, reason="deployment")
+    with pytest.warns(OverrideWarning):
+        await succeed_in_block(daemon)
+    assert await weights(daemon) == [0, 1]
+
+
+async def test_a_failed_block_does_not_renew_a_drain_that_an_operator_has_ended(start, daemon):
+    await start()
+
+    async def deploy():
+        async with daemon.drained(A):
+            await daemon.undrain(A)
+            raise ZeroDivisionError
+
+    with pytest.raises(ZeroDivisionError):
+        await deploy()
+    assert await weights(daemon) == [1, 1]
+
+
+async def test_undrain_warns_while_another_drain_stays(start, daemon):
+    await start()
+    await daemon.drain(A, service="shop", reason="job 101")
+    for _ in range(2):
+        with pytest.warns(OverrideWarning, match="--reason 'job 101'"):
+            await daemon.undrain(A)
+        await daemon.drain(A, reason="job 102")
 
 
 async def test_a_reason_that_ends_none_of_the_overrides_is_an_error(start, daemon):
@@ -115,6 +183,7 @@ async def test_a_drain_outlasts_an_exception_and_a_cancellation(start, daemon):
     task.cancel()
     await asyncio.wait([task])
     assert await weights(daemon) == [0, 1]
+    await daemon.undrain(A, reason="drained by a program")
 
 
 async def test_only_checks_that_began_after_the_call_make_a_server_healthy(start, daemon):

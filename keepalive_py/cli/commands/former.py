@@ -18,7 +18,7 @@ from keepalive_py.cli.client import Client, NotAnswered
 from keepalive_py.cli.commands import Command, print_json, repeat
 from keepalive_py.cli.commands.announcer.vips import directory_argument
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
-from keepalive_py.cli.commands.daemon import describe, overrides, status
+from keepalive_py.cli.commands.daemon import describe, drain_wait, overrides, status
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.daemon.stored_data import Owner, owner_of
 from keepalive_py.dataclasses import replace
@@ -103,7 +103,7 @@ def drain(args: argparse.Namespace) -> int:
     for name in names:
         # The arguments of today's `drain`. With `json`, `wait_drained` prints no progress.
         quietly = argparse.Namespace(server=None, json=True, **target(name))
-        has_timed_out = overrides.wait_drained(client, quietly, max(0.0, deadline - time.monotonic()))
+        has_timed_out = drain_wait.wait_drained(client, quietly, max(0.0, deadline - time.monotonic()))
         if has_timed_out:
             return 1
     return 0

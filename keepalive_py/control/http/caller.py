@@ -42,12 +42,14 @@ class Caller:
     """The user or token behind a request.
 
     `name` appears in the log and in every change that the caller makes. `services` has the names of the
-    virtual servers to which the caller is limited, and is None without a limit.
+    virtual servers to which the caller is limited, and is None without a limit. `is_token` is false for a
+    user of the control socket.
     """
 
     name: str
     role: Role
     services: frozenset[str] | None = None
+    is_token: bool = False
 
     def __post_init__(self) -> None:
         # The class is frozen, so the escaped name has to be set this way.

@@ -7,8 +7,8 @@ Programs can rely on `code`; the texts may change.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
 
 from keepalive_py.config.language.spelling import nearest
 
@@ -21,17 +21,20 @@ TOO_FEW_NODES: Final = "too-few-nodes"  # too few other nodes announce an addres
 
 
 class ApiError(Exception):
-    """An error that is sent to the client, with this HTTP status."""
+    """An error that is sent to the client, with this HTTP status. `details` are further fields."""
 
-    def __init__(self, status: int, code: str, message: str, hint: str = "") -> None:
+    def __init__(
+        self, status: int, code: str, message: str, hint: str = "", details: Mapping[str, Any] | None = None
+    ) -> None:
         super().__init__(message)
         self.status = status
         self.code = code
         self.message = message
         self.hint = hint
+        self.details = details or {}
 
-    def as_json(self) -> dict[str, dict[str, str]]:
-        body = {"code": self.code, "message": self.message}
+    def as_json(self) -> dict[str, dict[str, Any]]:
+        body = {"code": self.code, "message": self.message, **self.details}
         if self.hint:
             body["hint"] = self.hint
         return {"error": body}

@@ -157,7 +157,7 @@ def parse_token(path: str, number: int, words: list[str]) -> Token:
         raise BadTokens(f"{path}:{number}: the token is missing before {SERVICES_PREFIX}")
     if role not in ROLES:
         raise BadTokens(f"{path}:{number}: `{role}` is not a role, use {' or '.join(ROLES)}")
-    return Token(parse_digest(path, number, token), Caller(name, ROLES[role], services))
+    return Token(parse_digest(path, number, token), Caller(name, ROLES[role], services, is_token=True))
 
 
 def parse_services(path: str, number: int, words: list[str]) -> frozenset[str]:

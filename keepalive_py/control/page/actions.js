@@ -88,6 +88,8 @@ async function drain({ service, place, node, vip }) {
 
 function stillHolds(reply) {
   const [other] = [...(reply.prevailing || []), ...(reply.kept || [])];
+  const [idle] = reply.idle || [];
+  if (idle && !other) return `${idle.server} gets no connections yet: it is ${idle.state}.`;
   return (
     other && `This still holds: ${other.action} by ${other.by || "unknown"}${other.reason ? `: ${other.reason}` : ""}.`
   );
@@ -95,7 +97,7 @@ function stillHolds(reply) {
 
 async function undrainNode() {
   const reply = await ask("DELETE", "/v1/overrides?node=true");
-  toast(stillHolds(reply) || "This node announces its addresses again.");
+  toast(stillHolds(reply) || "The drain has ended. VRRP or BGP decides when clients return.");
 }
 
 async function undrainAddress(vip) {

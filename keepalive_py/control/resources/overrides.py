@@ -14,6 +14,7 @@ from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.resources.lists import SERVER, SERVICE
+from keepalive_py.health.actors import MAX_PER_AUTHOR
 
 MAX_DURATION: Final = 366 * 86400.0  # seconds
 
@@ -45,16 +46,24 @@ SECONDS: Final = Field(
 REASON: Final = Field(
     name="reason",
     default="",
-    doc="Text that is shown with the override. The new override replaces an existing one for the same "
-    "target only if their reasons are equal, or if either has no reason.",
+    doc="Text that is shown with the override. A target keeps one override for each reason, and up to "
+    f"{MAX_PER_AUTHOR} of one author. Only a `disable` is accepted beyond that.",
     example="disk is replaced",
 )
 KEEP_OTHERS: Final = Field(
     name="keep_others",
     type="boolean",
     default=False,
-    doc="Replace an existing override only if its reason is the same. Without this field, an override is "
-    "also replaced if the new or the existing one has no reason.",
+    doc="Replace an existing override only if its reason is the same. Without this field, a weight also "
+    "replaces its author's earlier weight, and a weight or `disable` without a reason replaces a drain.",
+)
+SUCCESSOR_SECONDS: Final = Field(
+    name="successor_seconds",
+    type="number",
+    default=0.0,
+    least=0,
+    doc="With `node`: end this drain if no other node takes the VRRP instances over, at the latest after "
+    "this time, which is at least 3 s. The list has the result in `successor`. 0: do not watch.",
 )
 ONLY_REASON: Final = Field(
     name="reason", default="", doc="Remove only the override with this reason.", example="disk is replaced"
@@ -97,7 +106,7 @@ def author(call: Call) -> str:
 
 
 async def create(call: Call) -> Response:
-    return await call.host.create_override(call.body, author(call))
+    return await call.host.create_override({**call.body, "by_token": call.caller.is_token}, author(call))
 
 
 async def delete(call: Call) -> Response:
@@ -125,7 +134,10 @@ OVERRIDES: Final = (
         answer="The new and the replaced overrides, and whether they are applied and saved for a restart.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
-        body=(ACTION, SERVER, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF),
+        body=(
+            ACTION, SERVER, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF,
+            SUCCESSOR_SECONDS,
+        ),
         handler=create,
         errors=(404, 409, 503, 504),
     ),
@@ -133,11 +145,12 @@ OVERRIDES: Final = (
         method="DELETE",
         path="/v1/overrides",
         summary="Remove the override of a server, an address or the node.",
-        answer="The removed and the kept overrides, and whether the removal is saved for a restart.",
+        answer="The removed and the kept overrides, the drains that still keep the target out, and whether "
+        "the removal is saved for a restart.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
         query=(SERVER, SERVICE, VIP, NODE, LOCAL, ONLY_REASON, PREFER),
         handler=delete,
         errors=(404, 503, 504),
     ),
-)
+)  # fmt: skip

@@ -11,14 +11,16 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from keepalive_py import shapes
+from keepalive_py.control.ending_command import ending_command
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
-from keepalive_py.daemon.overrides.requests import no_such_reason
-from keepalive_py.health.actors import reason_to_end, replaces
+from keepalive_py.daemon.overrides.refusals import no_such_reason, too_many_overrides
+from keepalive_py.daemon.overrides.successors import Successors
+from keepalive_py.health.actors import exceeds_limit, reason_to_end
 from keepalive_py.net import Address, parse_address
 from keepalive_py.node.addresses import ExportState
 from keepalive_py.node.component import Node
-from keepalive_py.node.drains import ALL, Drain
+from keepalive_py.node.drains import ALL, Drain, with_drain
 
 __all__ = ["DrainRequests"]
 
@@ -30,7 +32,11 @@ class DrainRequests:
     name of the caller. The methods raise ApiError."""
 
     def __init__(
-        self, node: Node, event_log: EventLog, unmanaged_exports: Callable[[], Iterable[Address]] = tuple
+        self,
+        node: Node,
+        event_log: EventLog,
+        successors: Successors,
+        unmanaged_exports: Callable[[], Iterable[Address]] = tuple,
     ) -> None:
         """`unmanaged_exports` returns the addresses that BGP exports although the announcer does not manage
         them.
@@ -38,6 +44,7 @@ class DrainRequests:
         self._unmanaged_exports = unmanaged_exports
         self._node = node
         self._event_log = event_log
+        self._successors = successors
 
     async def create(self, request: Mapping[str, Any], by: str) -> Json:
         if request["action"] != "drain" or request["weight"] is not None:
@@ -46,21 +53,27 @@ class DrainRequests:
                 f"an address and the node can be drained; `{request['action']}` is for a server",
             )
         name = _name(request)
-        now = time.time()
         self._require_managed(name)
+        successor_seconds = request.get("successor_seconds")
+        if name == ALL:
+            await self._successors.note_roles()
+        now = time.time()
         expires_at = now + request["seconds"] if request["seconds"] else 0.0  # 0: never
-        drain = Drain(by, request["reason"], now, expires_at)
+        drain = Drain(by, request["reason"], now, expires_at, bool(request.get("keep_others")))
         present = self._node.drains.all_of(name, now)
-        keep_others = bool(request.get("keep_others"))
-        # A drain replaces one with the same reason. Without `keep_others`, also if either has no reason.
-        replaced = [other for other in present if replaces(drain, other, keep_others=keep_others)]
-        self._node.drains.set(name, [*(other for other in present if other not in replaced), drain])
+        after = with_drain(present, drain)
+        if exceeds_limit(present, after, by, by_token=bool(request.get("by_token"))):
+            raise too_many_overrides(_describe(name), by)
+        replaced = [other for other in present if other.reason == drain.reason]
+        self._node.drains.set(name, after)
+        if name == ALL and successor_seconds:
+            self._successors.watch(drain, successor_seconds)
         reason = f": {drain.reason}" if drain.reason else ""
         self._event_log.record(
             "address_drained", f"{_describe(name)} drained by {by}{reason}", reason="operator", by=by
         )
         return {
-            "addresses": [_as_json(name, drain)],
+            "addresses": [{**_as_json(name, drain), "successor": self._successor_of(name, drain)}],
             "replaced": [_as_json(name, other) for other in replaced],
             "persisted": await self._node.drains.save(),
         }
@@ -71,13 +84,13 @@ class DrainRequests:
         drains = self._node.drains.all_of(name, time.time())
         if not drains:
             self._require_managed(name)
-            raise ApiError(404, "not-found", f"{_describe(name)} is not drained")
-        # If the request names no reason, prefer the caller's own drain, then the one that expires first.
+            raise self._nothing_to_delete(name)
         reason = request.get("reason") or reason_to_end(drains, by)
         deleted = [drain for drain in drains if drain.reason == reason]
         remaining = [drain for drain in drains if drain.reason != reason]
         if not deleted:
-            raise no_such_reason(_describe(name), reason, [drain.reason for drain in remaining])
+            reasons = [drain.reason for drain in remaining]
+            raise no_such_reason(_describe(name), reason, reasons, self._describe_remaining(name))
         self._node.drains.set(name, remaining)
         text = f"Drain of {_describe(name)} ended by {by}" + "".join(
             f"; still {drain}" for drain in remaining
@@ -86,12 +99,41 @@ class DrainRequests:
         await self._node.drains.save()
         return {
             "deleted": [_as_json(name, drain) for drain in deleted],
-            "kept": [_as_json(name, drain) for drain in remaining],
+            **self._describe_remaining(name),
             "persisted": not self._node.drains.has_failed,
         }
 
+    def _describe_remaining(self, name: str) -> Json:
+        """Return the fields that describe the drains which a deletion has left.
+
+        `kept` are those of the same name. `prevailing` are those of the node if the name is an address, and
+        those of single addresses if it is the node. `still_drained` has both, unless one of the target's
+        addresses is free of drains.
+        """
+        now = time.time()
+        drains = self._node.drains
+        addresses = [str(address) for address in self._node.states()]
+        kept = [_as_json(name, drain) for drain in drains.all_of(name, now)]
+        other_names = addresses if name == ALL else [ALL]
+        prevailing = [_as_json(other, drain) for other in other_names for drain in drains.all_of(other, now)]
+        is_drained = bool(kept) or all(drains.all_of(other, now) for other in other_names)
+        return {
+            "kept": kept,
+            "prevailing": prevailing,
+            "still_drained": kept + prevailing if is_drained else [],
+        }
+
+    def _nothing_to_delete(self, name: str) -> ApiError:
+        remaining = self._describe_remaining(name)
+        if not remaining["prevailing"]:
+            return ApiError(404, "not-found", f"{_describe(name)} is not drained", "", remaining)
+        other = remaining["prevailing"][0]
+        text = f"{_describe(name)} has no drain of its own, but {_describe(other['vip'] or ALL)} is drained"
+        return ApiError(404, "not-found", text, f"to end that drain: {ending_command(other)}", remaining)
+
     def describe(self) -> list[shapes.Json]:
-        """Return all drains, each with the state of its addresses and of their export by BGP."""
+        """Return all drains, each with the state of its addresses, of their export by BGP, and of the
+        successor by VRRP."""
         states = {str(address): state.value for address, state in self._node.states().items()}
         exports = self._describe_exports(states)
         described: list[shapes.Json] = []
@@ -100,8 +142,12 @@ class DrainRequests:
                 row = _as_json(name, drain)
                 row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
                 row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
+                row["successor"] = self._successor_of(name, drain)
                 described.append(row)
         return described
+
+    def _successor_of(self, name: str, drain: Drain) -> Json | None:
+        return self._successors.result_for(drain) if name == ALL else None
 
     def _describe_exports(self, states: Mapping[str, str]) -> dict[str, dict[str, str]]:
         """Return by address whether BGP still exports it. `states` has the addresses that this node
@@ -148,6 +194,7 @@ def _as_json(name: str, drain: Drain) -> Json:
         "reason": drain.reason,
         "created_at": drain.created_at,
         "expires_at": drain.expires_at,
+        "keep_others": drain.keep_others,
     }
 
 

@@ -16,9 +16,9 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.dataplane.interface import ServiceCounters
 from keepalive_py.dataplane.layer import counters_of
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Key, Override
+from keepalive_py.health.override import Override, keys_matching
 from keepalive_py.health.service_state import ServiceState
-from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.net import Protocol
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system.switch_interval import TimeSlice
@@ -54,7 +54,7 @@ async def keys_named_by(balancer: LoadBalancer, overrides: Iterable[Override]) -
     time_slice = TimeSlice()  # its checkpoints let other tasks run during a long loop
     for service in balancer.services:
         name = vs_name(service.vs)
-        if any(targets & _targets_of(name, rs.endpoint) for rs in service.vs.real_servers):
+        if any(targets.intersection(keys_matching(name, rs.endpoint)) for rs in service.vs.real_servers):
             named.append(service)
         await time_slice.checkpoint()
     return keys_of(balancer, named)
@@ -65,14 +65,6 @@ async def read_counters(
 ) -> Mapping[ServiceKey, ServiceCounters]:
     """Return the exact counters that `count_remaining` needs. Raises KeepaliveError, OSError."""
     return await counters_of(balancer.writer.dataplane, await keys_named_by(balancer, overrides))
-
-
-def _targets_of(service: str, server: Endpoint) -> set[Key]:
-    """Return the keys of the overrides that would apply to a server of this virtual server."""
-    with_port = str(server)
-    any_port = str(server.address)
-    any_service = ""
-    return {(service, with_port), (service, any_port), (any_service, with_port), (any_service, any_port)}
 
 
 async def count_remaining(
@@ -94,7 +86,7 @@ async def count_remaining(
     for service in services:
         name = vs_name(service.vs)
         for index, rs in enumerate(service.vs.real_servers):
-            for key in positions.keys() & _targets_of(name, rs.endpoint):
+            for key in positions.keys() & keys_matching(name, rs.endpoint):
                 position = positions[key]
                 total = results[position].connections
                 if total is None:  # one unknown count makes the sum unknown

@@ -28,24 +28,26 @@ from typing import Any, Final
 
 from keepalive_py import shapes
 from keepalive_py.cluster.membership import Membership
-from keepalive_py.control.http.errors import ApiError, bad_request, not_found, out_of_scope
+from keepalive_py.control.ending_command import ending_command
+from keepalive_py.control.http.errors import ApiError, bad_request, out_of_scope
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.overrides.listing import OverrideListing
+from keepalive_py.daemon.overrides.outcome import idle_servers, remaining_overrides
+from keepalive_py.daemon.overrides.refusals import abbreviate, no_such_reason, too_many_overrides
 from keepalive_py.daemon.overrides.targets import Targets
 from keepalive_py.daemon.status.selection import Selector, parse_name
 from keepalive_py.daemon.status.snapshot import SnapshotContext
 from keepalive_py.dataplane.change_limits import broken_promise, impossible_override
-from keepalive_py.health.actors import reason_to_end
+from keepalive_py.health.actors import exceeds_limit, reason_to_end
 from keepalive_py.health.decision import decide
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Action, Key, Override, Overrides, permitted_weight
+from keepalive_py.health.override import Action, Key, Override, Overrides, permitted_weight, with_override
 from keepalive_py.health.service_state import ServiceState, Tier
 from keepalive_py.net import Endpoint
 
-__all__ = ["OverrideRequests", "no_such_reason", "target_of"]
+__all__ = ["OverrideRequests", "target_of"]
 
 SYNC_TIMEOUT: Final = 5.0  # seconds
-MAX_NAMED: Final = 5  # virtual servers in an error text
 
 Json = dict[str, Any]
 
@@ -59,12 +61,6 @@ def target_of(request: Mapping[str, Any]) -> str:
     if request["service"] and targets[0] != "server":
         raise bad_request("bad-target", f"`service` belongs to a `server`, not to a {targets[0]}")
     return targets[0]
-
-
-def no_such_reason(target: str, reason: str, present: Iterable[str]) -> ApiError:
-    reasons = [f"`{other}`" if other else "no reason" for other in dict.fromkeys(present)]
-    text = f"{target} has no override with the reason `{reason}`"
-    return ApiError(404, "not-found", text, f"the reasons of its overrides are: {_abbreviate(reasons)}")
 
 
 class OverrideRequests:
@@ -93,7 +89,7 @@ class OverrideRequests:
 
         In the answer, `replaced` are the overrides that have ended for the new ones, and `prevailing` those
         that stay in force instead of the new ones. `persisted` is False if a local override could not be
-        saved for a restart, and `applied` tells whether the kernel's table has followed in time.
+        saved for a restart. `_describe_effect` has the other fields.
         """
         overrides = self._build_overrides(request, by)
         for override in overrides:
@@ -104,6 +100,7 @@ class OverrideRequests:
             self._refuse_foreign_services(override.key for override in overrides)
             self._refuse_locked(present, by)
         prevailing = self._find_prevailing(overrides, by)
+        self._refuse_too_many(overrides)
         if not request["force"]:
             self._refuse_to_empty(overrides)
             self._refuse_broken_promises(overrides)
@@ -117,7 +114,7 @@ class OverrideRequests:
             "replaced": [other.as_json() for other in present if overrides[0].replaces(other)],
             "prevailing": [override.as_json() for override in prevailing],
             "persisted": persisted,
-            "applied": await self._wait_applied(),
+            **await self._describe_effect(request, is_shared=overrides[0].cluster),
         }
 
     def _build_overrides(self, request: Mapping[str, Any], by: str) -> list[Override]:
@@ -143,9 +140,8 @@ class OverrideRequests:
                 expires_at=round(now + seconds, 3) if seconds else 0.0,
                 cluster=self._membership is not None and not request["local"],
                 by_team=self._team_services is not None,
-                # A new override replaces one with the same reason. Without `keep_others`, it also does so if
-                # either has no reason.
                 keep_others=bool(request.get("keep_others")),
+                by_token=bool(request.get("by_token")),
             )
             for service, server in keys
         ]
@@ -155,20 +151,37 @@ class OverrideRequests:
         keys = self._targets.existing_keys(str(request["service"]), str(request["server"]))
         deleted = self._find_to_delete(keys, request, by)
         shared = [override.key for override in deleted if override.cluster]
-        if self._membership is not None and shared and not request["local"]:
+        is_shared = bool(shared) and not request["local"]
+        if self._membership is not None and is_shared:
             await self._membership.delete_overrides(shared, by, deleted[0].reason)
         # Delete from the store whatever the deletion in the cluster has not removed, such as local overrides.
-        overrides = self._store.overrides  # changed in place, so the answer shows what remains
+        overrides = self._store.overrides
         still_stored = [override for override in deleted if override in overrides.all_of(override.key)]
         if still_stored:
             await self._store.delete(still_stored, by)
-        prevailing = dict.fromkeys(self._in_force_for(overrides, deleted))
         return {
             "deleted": [override.as_json() for override in deleted],
-            "kept": [override.as_json() for key in keys for override in overrides.all_of(key)],
-            "prevailing": [override.as_json() for override in prevailing],
-            "applied": await self._wait_applied(),
+            **self._describe_remaining(keys, request),
+            **await self._describe_effect(request, is_shared=is_shared),
             "persisted": not self._store.unsaved,
+        }
+
+    def _describe_remaining(self, keys: Sequence[Key], request: Mapping[str, Any]) -> Json:
+        servers = self._targets.servers(str(request["service"]), str(request["server"]))
+        return remaining_overrides(self._store.overrides, keys, servers)
+
+    async def _describe_effect(self, request: Mapping[str, Any], *, is_shared: bool) -> Json:
+        """Wait for the kernel's table, and return the fields that say what has not happened.
+
+        `applied` tells whether the table has followed in time. `idle` are the servers that get no clients
+        for another cause than an override, and `nodes_not_reached` the nodes that do not follow etcd.
+        """
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._balancer.writer.wait_synced(), SYNC_TIMEOUT)
+        return {
+            "applied": self._balancer.writer.is_synced,
+            "idle": idle_servers(self._targets.servers(str(request["service"]), str(request["server"]))),
+            "nodes_not_reached": self._membership.missing_nodes() if self._membership and is_shared else [],
         }
 
     def _find_to_delete(self, keys: Sequence[Key], request: Mapping[str, Any], by: str) -> list[Override]:
@@ -178,16 +191,18 @@ class OverrideRequests:
         1. If the request names a reason, only overrides with that reason are candidates.
         2. A team cannot end an override by which an operator has taken the server out.
         3. Candidates with the action that the request names in `prefer` come first. Among them the caller's
-           own is chosen, then the one that expires first, then the newest. Its reason is the one that ends.
+           own is chosen, as `reason_to_end` describes. Its reason is the one that ends.
+
+        An error for a missing override says in its details which others remain.
         """
         candidates = [override for key in keys for override in self._store.overrides.all_of(key)]
         if not candidates:
-            # The error suggests no similar names, because a similar address is another server.
-            raise not_found("override of", str(request["server"]))
+            raise self._nothing_to_delete(request)
         if reason := request.get("reason"):
             reasons = [override.reason for override in candidates]
             if reason not in reasons:
-                raise no_such_reason(str(request["server"]), reason, reasons)
+                remaining = self._describe_remaining(keys, request)
+                raise no_such_reason(str(request["server"]), reason, reasons, remaining)
             candidates = [override for override in candidates if override.reason == reason]
         if self._team_services is not None:
             self._refuse_foreign_services(keys)
@@ -199,6 +214,17 @@ class OverrideRequests:
         preferred = [override for override in candidates if override.action is action]
         reason = reason_to_end(preferred or candidates, by)
         return [override for override in candidates if override.reason == reason]
+
+    def _nothing_to_delete(self, request: Mapping[str, Any]) -> ApiError:
+        """Return the error for a target without overrides. A narrower or broader target may have some."""
+        remaining = self._describe_remaining((), request)
+        if not remaining["prevailing"]:
+            # The error suggests no similar names, because a similar address is another server.
+            return ApiError(404, "not-found", f"there is no override of `{request['server']}`", "", remaining)
+        scope = f"in `{request['service']}`" if request["service"] else "in all virtual servers"
+        text = f"`{request['server']}` has no override {scope}, but one for another service or port applies"
+        hint = f"to end that one: {ending_command(remaining['prevailing'][0])}"
+        return ApiError(404, "not-found", text, hint, remaining)
 
     async def describe(self, context: SnapshotContext, selector: Selector) -> list[shapes.ListedOverride]:
         """Return the overrides, each with the number of its servers and of their connections."""
@@ -244,10 +270,22 @@ class OverrideRequests:
                 f"{other.action_text()} for {other.target_text()} by {other.by}" for other in prevailing
             ]
             text = (
-                f"this weight would have no effect, because another override prevails: {_abbreviate(others)}"
+                f"this weight would have no effect, because another override prevails: {abbreviate(others)}"
             )
-            raise ApiError(409, "no-effect", text, "end that override first, with `keepalive-ctl undrain`")
+            command = ending_command(prevailing[0].as_json())
+            raise ApiError(409, "no-effect", text, f"if its work is over, end it first: {command}")
         return prevailing
+
+    def _refuse_too_many(self, new: Sequence[Override]) -> None:
+        """Raise ApiError beyond the limit of one author. A broken server can always be disabled."""
+        for override in new:
+            if override.action is Action.DISABLE:
+                continue
+            present = self._store.overrides.all_of(override.key)
+            if exceeds_limit(
+                present, with_override(present, override), override.by, by_token=override.by_token
+            ):
+                raise too_many_overrides(override.target_text(), override.by)
 
     def _in_force_for(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
         """Yield what is in force under `overrides` for each real server that a key of `named` matches."""
@@ -282,7 +320,7 @@ class OverrideRequests:
             raise ApiError(
                 409,
                 "would-empty",
-                f"no server would be left that gets connections: {_abbreviate(emptied)}",
+                f"no server would be left that gets connections: {abbreviate(emptied)}",
                 "bring another server up first, or use --force",
             )
 
@@ -301,19 +339,8 @@ class OverrideRequests:
             if effect and any(after.of(service.vs, server) in new for server in _servers_in_table(service)):
                 names_by_effect.setdefault(effect, []).append(vs_name(service.vs))
         if names_by_effect:
-            text = "; ".join(f"{effect}: {_abbreviate(names)}" for effect, names in names_by_effect.items())
+            text = "; ".join(f"{effect}: {abbreviate(names)}" for effect, names in names_by_effect.items())
             raise ApiError(409, "dataplane-differs", text, "select other virtual servers, or use --force")
-
-    async def _wait_applied(self) -> bool:
-        """Wait for the table. Returns whether it is as desired."""
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._balancer.writer.wait_synced(), SYNC_TIMEOUT)
-        return self._balancer.writer.is_synced
-
-
-def _abbreviate(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-    return ", ".join(names[:MAX_NAMED]) + more
 
 
 def _servers_in_table(service: ServiceState) -> list[Endpoint]:

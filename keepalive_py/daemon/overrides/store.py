@@ -38,6 +38,7 @@ def _from_version_1(saved: Json) -> Json:
 
 
 FILE: Final = Format("overrides.json", 2, {1: _from_version_1})
+MAX_NAMED: Final = 5  # replaced overrides in one line of the log
 TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
 
 
@@ -93,13 +94,17 @@ class OverrideStore(Component):
     def _restore(self, saved: Iterable[Override]) -> list[Override]:
         """Add the saved overrides that no newer one has replaced, and return them."""
         now = self._clock()
-        restored = []
+        by_key: dict[Key, list[Override]] = {}
         for override in saved:
             is_replaced = any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
             if override.is_active(now) and not is_replaced:
-                restored.append(override)
+                by_key.setdefault(override.key, []).append(override)
+        restored = []
+        for key, overrides in by_key.items():
+            # Of equal rank the first prevails, and the file has the prevailing override last.
+            self.overrides.set(key, [*reversed(overrides), *self.overrides.all_of(key)])
+            restored += overrides
         for override in restored:
-            self.overrides.set(override.key, [override, *self.overrides.all_of(override.key)])
             log.info(f"Override restored: {_describe(override)}", server=override.server)
         self._schedule_expiry()
         return restored
@@ -150,9 +155,10 @@ class OverrideStore(Component):
         return await self.change({override.key: after.all_of(override.key) for override in overrides}, by="")
 
     async def delete(self, overrides: Sequence[Override], by: str) -> None:
+        ended = set(overrides)
         wanted = {
-            override.key: [other for other in self.overrides.all_of(override.key) if other not in overrides]
-            for override in overrides
+            key: [other for other in self.overrides.all_of(key) if other not in ended]
+            for key in dict.fromkeys(override.key for override in overrides)
         }
         await self.change(wanted, by)
 
@@ -164,8 +170,9 @@ class OverrideStore(Component):
         changed: list[Override] = []
         for key, overrides in wanted.items():
             present = self.overrides.all_of(key)
-            added = [override for override in overrides if override not in present]
-            removed = [override for override in present if override not in overrides]
+            unchanged = set(present).intersection(overrides)
+            added = [override for override in overrides if override not in unchanged]
+            removed = [override for override in present if override not in unchanged]
             self.overrides.set(key, overrides)
             self._report_change(added, removed, by)
             changed += added + removed
@@ -174,9 +181,13 @@ class OverrideStore(Component):
     def _report_change(self, added: Sequence[Override], removed: Sequence[Override], by: str) -> None:
         for new in added:
             text = _describe(new)
-            for old in removed:
-                if new.replaces(old) and (old.by, old.reason) != (new.by, new.reason):
-                    text += f"; this replaces: {_describe(old)}"
+            others = [
+                old for old in removed if new.replaces(old) and (old.by, old.reason) != (new.by, new.reason)
+            ]
+            for old in others[:MAX_NAMED]:
+                text += f"; this replaces: {_describe(old)}"
+            if len(others) > MAX_NAMED:
+                text += f"; and {len(others) - MAX_NAMED} more"
             self._report("override_set", text, by=new.by, **_subject(new))
         for old in removed:
             if not old.is_active(self._clock()):
@@ -231,8 +242,8 @@ class OverrideStore(Component):
 
     def _expire(self) -> None:
         expired = self.overrides.expired(self._clock())
+        self.overrides.remove(*expired)
         for override in expired:
-            self.overrides.remove(override)
             self._report_expiry(override)
         if expired:
             self._on_change(expired)

@@ -24,7 +24,7 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.status.selection import Selector, is_server, parse_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Key
-from keepalive_py.health.service_state import ServiceState
+from keepalive_py.health.service_state import ServerState, ServiceState
 
 __all__ = ["ALL_SERVICES", "Targets", "matches_server"]
 
@@ -65,6 +65,16 @@ class Targets:
         indexes = self._balancer.desired.with_servers(filter(None, addresses))
         possible = {self._balancer.services[index] for index in indexes}
         return [service for service in services if service in possible]
+
+    def servers(self, service: str, server: str) -> list[tuple[ServiceState, ServerState]]:
+        """Return the running real servers that a request names, each with its virtual server."""
+        candidates = self.services_with(self.visible_services, [server])
+        return [
+            (selected, state)
+            for selected in self._balancer.select(service).services(candidates)
+            for state in selected.servers
+            if is_server(selected.vs, state.rs.endpoint, server)
+        ]
 
     def keys_to_create(self, service: str, server: str) -> list[Key]:
         """Return the keys of the overrides that are to be created."""

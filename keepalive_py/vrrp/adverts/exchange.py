@@ -280,6 +280,7 @@ def _record_other_master(port: Port, content: bytes, now: float) -> None:
         if not is_foreign:
             interval = advert.interval / (1 if advert.version == 2 else 100)  # version 3 has centiseconds
             port.heard_until = now + port.master_timeout(interval)
+            port.has_heard_master = True
 
 
 def _match_with_router(port: Port, packet: Packet) -> tuple[bool, bool]:

@@ -69,6 +69,7 @@ class Port:
         # `AdvertExchange` sets these when it receives an advert.
         self.last_advert: object = None  # the last accepted one, to recognise its repetitions by identity
         self.heard_until = -math.inf  # in FAULT or INIT: until when the last advert proves a master
+        self.has_heard_master = False  # it has ever done so in FAULT or INIT, where adverts are not counted
         self.foreign_advert: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
         self.refused: dict[str, Any] = {}  # the last advert that was refused
         self.refused_monotonic = 0.0  # when that advert came
@@ -191,6 +192,8 @@ class Port:
         """Set `listens_since` to now after a change of state, unless the router cannot receive."""
         # `max` keeps infinity, which means "cannot receive". Only `Speaker` replaces that value.
         self.listens_since = max(self.listens_since, self._loop.time())
+        if self.router.state is RouterState.MASTER:  # the master that it has heard before is gone
+            self.heard_until = -math.inf
 
     def attempt(self, step: str) -> log.attempt:
         """Return a context manager that catches the exception of a step, so that the next steps still run.

@@ -54,6 +54,7 @@ def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
         "trackers": {f"{tracked.kind} {tracked.name}": tracked.weight for tracked in settings.trackers},
         "failed_trackers": dict(port.failed_trackers),
         "other_master": is_other_master(port, now, starts_at),
+        "has_heard_peer": port.has_heard_master or router.statistics.advert_rcvd > 0,
         "refused_advert": port.refused or None,
         "foreign_advert": port.foreign_advert or None,
         "second_master": router.as_master.rival.evidence(now) or None,

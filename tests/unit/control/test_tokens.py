@@ -25,8 +25,8 @@ def test_tokens_and_digests(tmp_path: Path) -> None:
     digest = hashlib.sha256(b"the other one").hexdigest()
     text = f"# who may ask\n\ngrafana read-only sha256:{digest}\nalice   operator {LONG}\n"
     tokens = read_tokens(written(tmp_path, text))
-    assert tokens.find(LONG) == Caller("alice", Role.OPERATOR)
-    assert tokens.find("the other one") == Caller("grafana", Role.READER)
+    assert tokens.find(LONG) == Caller("alice", Role.OPERATOR, is_token=True)
+    assert tokens.find("the other one") == Caller("grafana", Role.READER, is_token=True)
     for wrong in ("", LONG[:-1], LONG + "x", digest, f"sha256:{digest}", "\udcff"):
         assert tokens.find(wrong) is None, wrong
 
@@ -70,4 +70,4 @@ def test_a_new_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["token", "grafana", "--role", "operator"]) == 0
     said = capsys.readouterr()
     tokens = read_tokens(written(tmp_path, said.out))
-    assert tokens.find(said.err.split()[-1]) == Caller("grafana", Role.OPERATOR)
+    assert tokens.find(said.err.split()[-1]) == Caller("grafana", Role.OPERATOR, is_token=True)

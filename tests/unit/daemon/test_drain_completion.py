@@ -7,7 +7,7 @@ import pytest
 from daemon_rig import REFUSED, virtual_server
 from until import until
 
-from keepalive_py.cli.commands.daemon.overrides import wait_drained
+from keepalive_py.cli.commands.daemon.drain_wait import wait_drained
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.daemon.balancer import flow_expiry
 from keepalive_py.dataplane import switches

@@ -59,6 +59,7 @@ async def ask(rig: Rig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
 
 async def test_an_override_says_that_it_does_not_reach_the_peers(rig, ask):
     assert "node" not in (await ask("drain", A))[1]
+    await ask("undrain", A)
     rig.runtime.set_config(Path(rig.runtime.options.config_file), virtual_server(A, B, more="ha_suspend"))
     await rig.runtime.life_cycle.submit(ReloadRequest()).result()
     for words in (
@@ -69,6 +70,85 @@ async def test_an_override_says_that_it_does_not_reach_the_peers(rig, ask):
         assert "on this node alone" in reach
         assert shlex.split(command.partition(": ")[2]) == ["keepalive-ctl", *words]
     assert "node" not in (await ask("drain", A, "--local"))[1]
+
+
+SERVER_A, THE_NODE, THE_VIP = (A,), ("--node",), ("--vip", "192.0.2.1")
+IN_SERVICE = (A, "--service", "10.0.0.1:80")
+
+
+async def run_printed_commands(ask, text):
+    commands = [shlex.split(line) for line in text.splitlines() if line.startswith("  keepalive-ctl ")]
+    assert commands
+    return [(await ask(*words[1:]))[0] for words in commands]
+
+
+@pytest.mark.parametrize("other_reason", ["job 101", "-it's $(odd)"])
+@pytest.mark.parametrize(
+    ("other", "own"),
+    [
+        (SERVER_A, SERVER_A), (SERVER_A, IN_SERVICE), (IN_SERVICE, SERVER_A), (SERVER_A, (f"{A}:80",)),
+        (THE_NODE, THE_NODE), (THE_VIP, THE_VIP), (THE_NODE, THE_VIP), (THE_VIP, THE_NODE),
+    ],
+)  # fmt: skip
+async def test_undrain_fails_while_another_drain_keeps_its_target_out(rig, ask, other, own, other_reason):
+    Announced(rig, "192.0.2.1")
+    await ask("drain", *other, f"--reason={other_reason}")
+    await ask("drain", *own, "--reason", "job 102")
+    status, text = await ask("undrain", *own)
+    assert (status, "no longer drained" in text) == (5, False)
+    assert await run_printed_commands(ask, text) == [0]
+    assert await ask("overrides") == (0, "no overrides\n")
+
+
+@pytest.mark.parametrize(("target", "expected"), [(SERVER_A, 0), (THE_NODE, 5), (THE_VIP, 5)])
+@pytest.mark.parametrize("form", [(), ("--json",)])
+async def test_undrain_with_a_reason_fails_only_for_addresses(rig, ask, target, expected, form):
+    Announced(rig, "192.0.2.1")
+    await ask("drain", *target)
+    await ask("drain", *target, "--reason", "job")
+    status, text = await ask("undrain", *target, "--reason", "job", *form)
+    assert status == expected
+    assert form or "but this still holds" in text
+    assert (await ask("undrain", *target, "--reason", "job", *form))[0] == (expected or 1)
+    assert (await ask("undrain", *target, *form))[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("other", "own"), [(IN_SERVICE, SERVER_A), (SERVER_A, IN_SERVICE), (THE_NODE, THE_VIP)]
+)
+async def test_undrain_names_the_drain_of_a_narrower_or_broader_target(rig, ask, other, own):
+    Announced(rig, "192.0.2.1")
+    await ask("drain", *other)
+    status, text = await ask("undrain", *own)
+    assert status == 5
+    assert await run_printed_commands(ask, text) == [0]
+
+
+async def test_a_drain_of_one_address_among_several_is_named_and_no_failure(rig, ask):
+    Announced(rig, "192.0.2.1", "192.0.2.2")
+    await ask("drain", *THE_VIP, "--reason", "retired")
+    assert "not verified" in (await ask("drain", "--node"))[1]
+    status, text = await ask("undrain", "--node")
+    assert (status, "but this still holds: 192.0.2.1: drained" in text) == (0, True)
+
+
+async def test_a_remaining_disable_is_named_and_no_failure(ask):
+    await ask("disable", A, "--reason", "disk")
+    await ask("drain", A)
+    status, text = await ask("undrain", A)
+    assert (status, f"but this still holds: {A}: disabled" in text) == (0, True)
+    status, text = await ask("weight", *IN_SERVICE, "5")
+    assert status == 1
+    assert (await ask(*shlex.split(text.partition("end it first: keepalive-ctl ")[2])))[0] == 0
+    assert (await ask("weight", *IN_SERVICE, "5"))[0] == 0
+
+
+async def test_a_server_that_is_down_is_said_to_get_no_clients(rig, ask):
+    await ask("drain", A)
+    await rig.fails(A)
+    for words in (("undrain", A), ("weight", A, "5"), ("enable", A)):
+        status, text = await ask(*words)
+        assert (status, "gets no clients yet: it is down" in text) == (0, True)
 
 
 async def test_all_is_well(ask: Ask) -> None:
@@ -194,7 +274,7 @@ async def test_a_drain_that_waits(rig: Rig, ask: Ask) -> None:
     assert status == 1
     assert "2 connections left" in text
     assert "not saved, it ends with a restart" in text
-    waiting = asyncio.create_task(ask("drain", A, "--wait", "60s"))
+    waiting = asyncio.create_task(ask("drain", A, "--reason", "disk", "--wait", "60s"))
     await asyncio.sleep(0)
     rig.dataplane.set_counters(key, Counters(), endpoint)
     status, text = await waiting

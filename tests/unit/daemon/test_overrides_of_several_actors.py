@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import time
 from pathlib import Path
 from typing import Any
@@ -11,6 +13,8 @@ from daemon_rig import Announced, Rig, Start, virtual_server
 from until import until
 
 from keepalive_py.control.http.errors import ApiError
+from keepalive_py.health.actors import MAX_PER_AUTHOR
+from keepalive_py.health.override import Action, Override
 from keepalive_py.node.drains import ALL, Drain, Drains
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format
@@ -89,7 +93,7 @@ async def test_the_timeout_of_a_drain_leaves_it_too(
 async def test_an_exception_to_a_disable_is_none_to_a_later_drain(start: Start) -> None:
     rig = await start(TWO)
     await create(rig, "disable", reason="repair")
-    await create(rig, "weight", server=f"{A}:80", weight=5, reason="canary")
+    await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
     assert await weight(rig) == 5
     await create(rig, "drain", reason="deployment")
     assert await weight(rig) == 0
@@ -102,7 +106,7 @@ async def test_overrides_of_the_same_millisecond_keep_their_order(start: Start, 
     now = time.time()
     monkeypatch.setattr(time, "time", lambda: now)
     await create(rig, "disable", reason="repair")
-    await create(rig, "weight", server=f"{A}:80", weight=5, reason="canary")
+    await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
     assert await weight(rig) == 5
 
 
@@ -121,8 +125,8 @@ async def test_the_drain_of_one_port_is_no_exception_to_a_disable(start: Start) 
     assert await weight(rig) is None
 
 
-@pytest.mark.parametrize(("first", "second"), [("", ""), ("a", "a"), ("a", ""), ("", "a")])
-async def test_equal_or_absent_reasons_replace_each_other(start: Start, first: str, second: str) -> None:
+@pytest.mark.parametrize(("first", "second"), [("", ""), ("a", "a")])
+async def test_equal_reasons_replace_each_other(start: Start, first: str, second: str) -> None:
     rig = await start(TWO)
     await create(rig, "disable", by="anna", reason=first)
     answer = await create(rig, "weight", weight=3, reason=second)
@@ -131,6 +135,114 @@ async def test_equal_or_absent_reasons_replace_each_other(start: Start, first: s
     assert await weight(rig) == 3
     await delete(rig)
     assert await weight(rig) == 1
+
+
+TARGETS = [{}, {"server": f"{A}:80"}, {"service": "10.0.0.1:80"}]
+ACTIONS = [
+    {"action": "disable"},
+    {"action": "drain"},
+    *({"action": "weight", "weight": each} for each in (0, 5)),
+]
+
+
+@pytest.mark.parametrize(("first", "second"), [("a", "b"), ("a", ""), ("", "b")])
+@pytest.mark.parametrize("decision", ACTIONS[:3], ids=str)
+async def test_another_reason_brings_no_server_back(start: Start, decision, first: str, second: str) -> None:
+    rig = await start(TWO)
+    await create(rig, **decision, reason=first)
+    expected = await weight(rig)
+    for target, action, seconds in itertools.product(TARGETS, ACTIONS, (0.0, 60.0)):
+        if decision["action"] == "drain" and action["action"] != "drain" and not target and not second:
+            continue  # the next test
+        try:
+            await create(rig, **action, **target, reason=second, seconds=seconds)
+        except ApiError as error:
+            assert (error.code, action["weight"]) == ("no-effect", 5)  # noqa: PT017
+            continue
+        assert await weight(rig) in (expected, None)
+        overrides = rig.balancer.overrides
+        await overrides.delete([each for each in overrides.overrides if each.reason == second], "root")
+        assert await weight(rig) == expected
+
+
+@pytest.mark.parametrize("action", [ACTIONS[0], ACTIONS[3]], ids=str)
+async def test_a_disable_or_weight_without_a_reason_replaces_a_drain(start: Start, action) -> None:
+    rig = await start(TWO)
+    await create(rig, "drain", reason="new kernel")
+    assert reasons((await create(rig, **action))["replaced"]) == ["new kernel"]
+    await delete(rig, prefer="disable")
+    assert await weight(rig) == 1
+
+
+async def test_a_drain_does_not_cut_the_connections_of_an_exception(start: Start) -> None:
+    rig = await start(TWO)
+    await create(rig, "disable", reason="repair")
+    await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
+    await create(rig, "drain", server=f"{A}:80")
+    assert await weight(rig) == 0
+
+
+async def test_a_weight_replaces_its_authors_earlier_one_unless_it_keeps_others(start: Start) -> None:
+    rig = await start(TWO)
+    await create(rig, "weight", by="anna", weight=3, reason="old disk")
+    for step in (10, 50):
+        await create(rig, "weight", weight=step, reason=f"canary {step}")
+    await create(rig, "weight", weight=70, reason="peak", keep_others=True)
+    assert reasons((await delete(rig))["kept"]) == ["canary 50", "old disk"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [(("ci", True), ("ci", True), 5), (("ci", True), ("other", True), 0),
+     (("root", False), ("root", False), 0), (("root", False), ("root", True), 0)],
+)  # fmt: skip
+async def test_only_the_token_that_has_set_weight_0_replaces_it(
+    start: Start, first, second, expected
+) -> None:
+    rig = await start(TWO)
+    await create(rig, "weight", by=first[0], by_token=first[1], weight=0, reason="load 99")
+    with contextlib.nullcontext() if expected else pytest.raises(ApiError, match="no effect"):
+        await create(rig, "weight", by=second[0], by_token=second[1], weight=5, reason="load 10")
+    assert await weight(rig) == expected
+
+
+@pytest.mark.parametrize("target", [{}, NODE])
+async def test_the_limit_of_an_author_evicts_nothing_and_spares_others(start: Start, target) -> None:
+    rig = await start(TWO)
+    Announced(rig, "192.0.2.1")
+    for job in range(MAX_PER_AUTHOR):
+        await create(rig, "drain", **target, by=f"ci for person {job}", by_token=True, reason=f"job {job}")
+    with pytest.raises(ApiError, match=f"limit of {MAX_PER_AUTHOR}"):
+        await create(rig, "drain", **target, by="ci", by_token=True, reason="one more")
+    await create(rig, "drain", **target, by="ci", by_token=True, reason="job 0")
+    await create(rig, "drain", **target, reason="repair")
+    assert len((await delete(rig, **target))["kept"]) == MAX_PER_AUTHOR
+    if not target:
+        await create(rig, "disable", by="ci", by_token=True, reason="disk")
+        assert await weight(rig) is None
+
+
+async def test_a_longer_stored_list_loads_whole_and_costs_linear_work(
+    start: Start, tmp_path: Path, monkeypatch
+) -> None:
+    count = 1000
+    stored = [
+        Override(action=Action.WEIGHT, server=A, weight=n, by="root", reason=f"load {n}", created_at=float(n))
+        for n in range(1, count + 1)
+    ]
+    content = {"overrides": [override.as_json() for override in stored]}
+    StateDirectory(str(tmp_path)).save(Format("overrides.json", 2), content)
+    comparisons = itertools.count()
+    is_equal = Override.__eq__
+    monkeypatch.setattr(Override, "__eq__", lambda *both: next(comparisons) >= 0 and is_equal(*both))
+    rig = await start(TWO, state=str(tmp_path))
+    assert await weight(rig) == count
+    await create(rig, "drain", by="anna")
+    assert len((await delete(rig, by="anna"))["kept"]) == count
+    assert len((await create(rig, "weight", weight=7, reason="load 0"))["replaced"]) == count
+    await delete(rig)
+    assert await weight(rig) == 1
+    assert next(comparisons) < 10 * count
 
 
 async def test_keep_others_leaves_an_override_without_a_reason(start: Start) -> None:
@@ -186,8 +298,9 @@ async def test_a_deployment_leaves_the_longer_drain_of_an_address(
     with pytest.raises(ApiError, match="no override with the reason"):
         await delete(rig, **target, reason="deployment")
     assert drains.current[name].reason == "repair"
-    assert reasons((await create(rig, "drain", **target))["replaced"]) == ["repair"]
-    await delete(rig, **target)
+    assert (await create(rig, "drain", **target))["replaced"] == []
+    assert reasons((await delete(rig, **target))["still_drained"]) == ["repair"]
+    assert (await delete(rig, **target))["still_drained"] == []
     assert drains.current == {}
 
 

@@ -351,7 +351,7 @@ def test_the_command_prints_a_line_with_the_services(tmp_path, capsys):
 
     line, note = capsys.readouterr()
     tokens = read_tokens(write_tokens(tmp_path / "tokens", line.replace(",c", ", c")))
-    assert tokens.find(note.split()[-1]) == Caller("shop", Role.READER, frozenset("abc"))
+    assert tokens.find(note.split()[-1]) == Caller("shop", Role.READER, frozenset("abc"), is_token=True)
 
 
 async def test_a_team_sees_the_state_of_its_own_address(rig, remote):

@@ -12,30 +12,33 @@ from __future__ import annotations
 import argparse
 import os
 import re
-import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
+from keepalive_py.cli.client import VARIABLE, Client, RequestRejected, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
-from keepalive_py.cli.commands.daemon.describe import (
-    override_action,
-    override_author,
-    override_target,
-    seconds_left,
+from keepalive_py.cli.commands.daemon.describe import override_action, override_target, seconds_left
+from keepalive_py.cli.commands.daemon.drain_wait import POLL_INTERVAL, wait_drained
+from keepalive_py.cli.commands.daemon.override_lines import (
+    NOT_WAITED,
+    TOO_OLD_TO_WATCH,
+    deletion_lines,
+    ending_commands,
+    limited,
+    reach_lines,
+    result_lines,
+    still_drained,
 )
-from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, pluralize, table
+from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, table
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES
+from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.net import parse_address
 
-POLL_INTERVAL: Final = 0.5  # seconds
+# Another drain keeps the target of `undrain` out. Scripts must not retry, which could end that drain.
+EXIT_STILL_DRAINED: Final = 5
 DEFAULT_LOCK_TIMEOUT: Final = 1800.0  # seconds
-# The states in which a virtual address still has a route to this node.
-ANNOUNCED_STATES: Final = ("announced", "last_resort", "draining")
-NOT_VERIFIED: Final = "withdrawn on this node, not verified"
 HEADS: Final = ("Target", "Override", "By", "Ends in", "Servers", "Active", "Inactive", "Reason")
 UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86400}  # seconds
 
@@ -84,7 +87,7 @@ def override_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--force",
         action="store_true",
-        help="accept that no server is left for new connections, that another node is out of service, or "
+        help="accept that no server is left for new connections, that no other node takes over, or "
         "that DPVS treats open connections in another way",
     )
 
@@ -97,7 +100,8 @@ def drain_arguments(parser: argparse.ArgumentParser) -> None:
         type=duration,
         default=0.0,
         metavar="TIME",
-        help="wait up to TIME until a server's connections have ended, or addresses are withdrawn",
+        help="wait up to TIME until a server's connections have ended, or addresses are withdrawn; with "
+        "--node, end the drain and fail if no VRRP peer takes over",
     )
     parser.add_argument(
         "--lock-timeout",
@@ -136,6 +140,13 @@ def reason_argument(parser: argparse.ArgumentParser) -> None:
 def undrain_arguments(parser: argparse.ArgumentParser) -> None:
     target_arguments(parser)
     reason_argument(parser)
+    parser.epilog = (
+        "Without --reason, the command ends one drain, or else another override. It prefers your own,\n"
+        "then one without a reason, then the one that expires first, and then the newest.\n\n"
+        f"exit status {EXIT_STILL_DRAINED}: another drain keeps the target out. Do not retry, which\n"
+        "could end that drain. For a real server with --reason, the other drain is only named."
+    )
+    parser.formatter_class = argparse.RawDescriptionHelpFormatter
 
 
 def enable_arguments(parser: argparse.ArgumentParser) -> None:
@@ -168,22 +179,28 @@ def create(action: str) -> Run:
     """Return a command that creates an override. `getattr` reads the options that only some commands have."""
 
     def run(client: Client, args: argparse.Namespace) -> int:
+        timeout = getattr(args, "wait", 0.0)
+        target = target_of(args)
         body = {
             "action": action,
-            **target_of(args),
+            **target,
             "weight": getattr(args, "weight", None),
             "seconds": args.seconds,
             "reason": args.reason,
             "force": args.force or None,
             "on_behalf_of": os.environ.get("SUDO_USER"),
+            "successor_seconds": timeout if timeout and target["node"] and not args.force else None,
         }
         reply = post_with_retries(client, body, getattr(args, "lock_timeout", 0.0))
         if args.json:
             print_json(reply)
         else:
             print("\n".join((*result_lines(reply), *reach_lines(reply, action, vars(args)))))
-        timeout = getattr(args, "wait", 0.0)
-        return wait_drained(client, args, timeout, reply.get("overrides", ())) if timeout else 0
+        if timeout:
+            return wait_drained(client, args, timeout, reply.get("overrides") or reply["addresses"])
+        if not args.server and not args.json:
+            print(NOT_WAITED)
+        return 0
 
     return asking(run)
 
@@ -200,6 +217,9 @@ def post_with_retries(client: Client, body: Row, timeout: float) -> Row:
         try:
             return dict(client.post("/v1/overrides", **body))
         except RequestRejected as error:
+            if error.code == "unknown-field" and body.pop("successor_seconds", None):
+                print(f"keepalive-ctl: {TOO_OLD_TO_WATCH}", file=sys.stderr)
+                continue
             if error.code not in (NODE_OUT, TOO_FEW_NODES) or time.monotonic() >= deadline:
                 raise
             text = str(error).partition("\n")[0]
@@ -210,161 +230,32 @@ def post_with_retries(client: Client, body: Row, timeout: float) -> Row:
         time.sleep(POLL_INTERVAL)
 
 
-def result_lines(reply: Row) -> Iterator[str]:
-    """Describe the reply to a new override.
-
-    `overrides` are those of servers, `addresses` the drains of a virtual address or of the node.
-    """
-    for override in (*reply.get("overrides", ()), *reply.get("addresses", ())):
-        scope = ""
-        if override.get("service") == "":
-            scope += " in all its virtual servers"
-        if override.get("cluster"):
-            scope += " on all nodes"
-        time_left = seconds_left(override)
-        ending = "until the override is removed" if time_left is None else f"for {format_duration(time_left)}"
-        yield f"{override_target(override)}{scope}: {override_action(override)}, {ending}"
-    yield from replaced_lines(reply)
-    yield from prevailing_lines(reply)
-    if not reply.get("persisted", True):
-        yield "not saved, it ends with a restart: --state-directory is missing or not writable, see the log"
-    if not reply.get("applied", True):
-        yield "not applied to IPVS yet, see the log of the daemon"
-
-
-def replaced_lines(reply: Row) -> Iterator[str]:
-    """Name the replaced overrides, unless the same author has given the same reason again."""
-    created = (*reply.get("overrides", ()), *reply.get("addresses", ()))
-    authors = set(map(override_author, created))
-    for other in reply.get("replaced", ()):
-        if override_author(other) not in authors:
-            yield f"this replaces: {summary(other)}"
-
-
-def prevailing_lines(reply: Row) -> Iterator[str]:
-    """Name the other overrides that still apply after the change.
-
-    `kept` are those of the same target that a deletion has left. `prevailing` are in force on its servers.
-    """
-    others = (*reply.get("prevailing", ()), *reply.get("kept", ()))
-    for text in dict.fromkeys(map(summary, others)):
-        yield f"but this still holds: {text}"
-
-
-def summary(override: Row) -> str:
-    return f"{override_target(override)}: {override_action(override)}, {override_author(override)}"
-
-
-def reach_lines(reply: Row, command: str, arguments: Mapping[str, Any]) -> Iterator[str]:
-    """Warn that the change applies only to this node, and print the command for the other nodes.
-
-    `arguments` has the command's arguments. `peers_not_reached` in the reply names the features, such as
-    VRRP, through which other nodes may get this node's clients. There is no warning for --local and --node,
-    which ask for a local change.
-    """
-    features = reply.get("peers_not_reached")
-    if not features or arguments["local"] or arguments.get("node"):
-        return
-    if not arguments["server"]:
-        yield "this holds on this node alone, so its peers may serve the address"
-        return
-    yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
-    yield f"run on each of the other nodes: {command_line(command, arguments)}"
-
-
-def command_line(command: str, arguments: Mapping[str, Any]) -> str:
-    words = ["keepalive-ctl", command, arguments["server"]]
-    if command == "weight":
-        words.append(str(arguments["weight"]))
-    for option, name in (
-        ("--service", "service"),
-        ("--for", "seconds"),
-        ("--reason", "reason"),
-        ("--wait", "wait"),
-    ):
-        if value := arguments.get(name):
-            words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
-    if arguments.get("force"):
-        words.append("--force")
-    return shlex.join(words)
-
-
-def wait_drained(
-    client: Client, args: argparse.Namespace, timeout: float, created: Sequence[Row] = ()
-) -> int:
-    """Wait until a drain has taken effect, and print what remains whenever that changes.
-
-    For a server, that is its open connections; `created` are the drains that the command has made. For an
-    address or the node, it is the announcements. Return 0 when nothing remains, and 1 after the timeout.
-    """
-    deadline = time.monotonic() + timeout
-    printed = ""
-    while True:
-        listing = client.get("/v1/overrides")
-        if args.server:
-            count, text = remaining_connections(listing, created)
-        else:
-            count, text = remaining_addresses(listing, None if args.node else args.vip)
-        if text != printed and not args.json:
-            print(text, flush=True)
-        printed = text
-        if count == 0:
-            if args.json and text.startswith(NOT_VERIFIED):
-                print(f"keepalive-ctl: {text}", file=sys.stderr)
-            return 0
-        if time.monotonic() >= deadline:
-            print(f"keepalive-ctl: timeout after {timeout:g} s: {text}", file=sys.stderr)
-            return 1
-        time.sleep(POLL_INTERVAL)
-
-
-def remaining_connections(listing: Row, created: Sequence[Row]) -> tuple[int | None, str]:
-    """Count the connections of the drained servers; None if that is not known. Raises KeepaliveError if a
-    drain has ended."""
-    rows = listing["overrides"]
-    present = {(row["service"], row["server"]): row for row in rows if row["action"] == "drain"}
-    count = 0
-    for drain in created:
-        row = present.get((drain["service"], drain["server"]))
-        if row is None:
-            raise KeepaliveError(f"{override_target(drain)} is no longer drained")
-        remaining = row.get("remaining", row["active_connections"])  # an older daemon has only the latter
-        if remaining is None:
-            return None, f"connections left: unknown ({row['obstacle']})"
-        count += remaining
-    if not count:
-        return 0, "no connections left"
-    where = " on this node" if any(drain.get("cluster") for drain in created) else ""
-    return count, f"{pluralize(count, 'connection')} left{where}"
-
-
-def remaining_addresses(listing: Row, drained_vip: str | None) -> tuple[int, str]:
-    """Count the addresses that are still announced, or whose route is not known to have gone yet. Raises
-    KeepaliveError if the drain has ended."""
-    # The drain of the whole node is listed with the address "".
-    vip = str(parse_address(drained_vip)) if drained_vip else ""
-    drains = [drain for drain in listing["addresses"] if drain["vip"] == vip]
-    if not drains:
-        raise KeepaliveError(f"{vip or 'the node'} is no longer drained")
-    # An address remains while this node announces it, and then while the routing daemon still exports it or
-    # has not been asked yet ("pending"). An older daemon sends no `exports`.
-    exports = drains[0].get("exports", {})
-    announced = []
-    for address, state in drains[0]["states"].items():
-        export = exports.get(address, {})
-        if state in ANNOUNCED_STATES or export.get("state") in ("pending", "exported"):
-            evidence = export.get("evidence")
-            announced.append(f"{address} ({evidence})" if evidence else address)
-    if announced:
-        return len(announced), f"still announced: {', '.join(announced)}"
-    unverified = {export["evidence"] for export in exports.values() if export["state"] == "not_verified"}
-    if unverified:
-        return 0, f"{NOT_VERIFIED}: {'; '.join(sorted(unverified))}"
-    return 0, "no longer announced"
-
-
 def undrain(client: Client, args: argparse.Namespace) -> int:
-    return show_deletion(client.delete("/v1/overrides", **target_of(args), reason=args.reason), args)
+    """End an override. Fail if the target stays drained, unless a reason names one drain of a real server."""
+    must_return = not (args.server and args.reason)
+    try:
+        reply = client.delete("/v1/overrides", **target_of(args), reason=args.reason)
+    except RequestRejected as error:
+        if not must_return or not still_drained(error.details):
+            raise
+        print(f"keepalive-ctl: {error.details['message']}", file=sys.stderr)
+        return report_still_drained(error.details, args)
+    show_deletion(reply, args)
+    return report_still_drained(reply, args) if must_return and still_drained(reply) else 0
+
+
+def report_still_drained(reply: Mapping[str, Any], args: argparse.Namespace) -> int:
+    is_default_socket = args.control == (os.environ.get(VARIABLE) or control_name())
+    commands = ending_commands(still_drained(reply), "" if is_default_socket else args.control)
+    target = args.server or args.vip or "the node"
+    sys.stdout.flush()  # so that a log with both streams has them in order
+    print(
+        f"keepalive-ctl: {target} is still drained by another drain. If its work is over, run:",
+        file=sys.stderr,
+    )
+    for line in limited(commands):
+        print(f"  {line}", file=sys.stderr)
+    return EXIT_STILL_DRAINED
 
 
 def enable(client: Client, args: argparse.Namespace) -> int:
@@ -377,23 +268,17 @@ def enable(client: Client, args: argparse.Namespace) -> int:
             raise
         # An older daemon does not know `prefer`. It has only one override for each target, so it needs none.
         reply = client.delete("/v1/overrides", **query)
-    return show_deletion(reply, args)
+    show_deletion(reply, args)
+    return 0
 
 
-def show_deletion(reply: Row, args: argparse.Namespace) -> int:
+def show_deletion(reply: Row, args: argparse.Namespace) -> None:
     if args.json:
         print_json(reply)
-        return 0
-    for override in reply["deleted"]:
-        print(f"{override_target(override)}: no longer {override_action(override)}")
-    for line in prevailing_lines(reply):
-        print(line)
-    if not reply.get("persisted", True):
-        print("not saved, a restart restores the override: the state directory is not writable, see the log")
+        return
     is_drain = all(override.get("action") == "drain" for override in reply["deleted"])
-    for line in reach_lines(reply, "undrain" if is_drain else "enable", vars(args)):
-        print(line)
-    return 0
+    command = "undrain" if is_drain else "enable"
+    print("\n".join((*deletion_lines(reply), *reach_lines(reply, command, vars(args)))))
 
 
 def show_all(client: Client, args: argparse.Namespace) -> int:
@@ -446,7 +331,7 @@ COMMANDS = (
     ),
     Command(
         "enable",
-        "put a disabled real server back, as `undrain SERVER` does",
+        "end the `disable` of a real server, or else another override",
         enable_arguments,
         asking(enable),
     ),

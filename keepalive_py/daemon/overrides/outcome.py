@@ -1,0 +1,51 @@
+"""What still keeps clients from the real servers of a request, for the request's answer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from keepalive_py.health.decision import State, state_and_weight, tier_of
+from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.override import Action, Key, Override, Overrides
+from keepalive_py.health.service_state import ServerState, ServiceState
+
+__all__ = ["idle_servers", "remaining_overrides"]
+
+Servers = Sequence[tuple[ServiceState, ServerState]]
+
+
+def remaining_overrides(overrides: Overrides, keys: Sequence[Key], servers: Servers) -> dict[str, Any]:
+    """Return the fields that describe the overrides which a deletion has left.
+
+    `kept` are the overrides of the `keys`, and `prevailing` those in force on any of the `servers`.
+    `still_drained` has the drains that keep the target out, and is empty if one of its servers is neither
+    drained nor disabled.
+    """
+    kept = [override for key in keys for override in overrides.all_of(key)]
+    applying = [overrides.of(service.vs, server.rs.endpoint) for service, server in servers]
+    drains: dict[Override, None] = {}
+    if not servers:
+        # The server is in no pool now. Its drains apply again when it returns, as from DNS.
+        drains = dict.fromkeys(override for override in kept if override.action is Action.DRAIN)
+    elif all(override is not None and override.action is not Action.WEIGHT for override in applying):
+        for service, server in servers:
+            drains |= dict.fromkeys(overrides.drains_of(service.vs, server.rs.endpoint))
+    return {
+        "kept": [override.as_json() for override in kept],
+        "prevailing": [override.as_json() for override in dict.fromkeys(applying) if override is not None],
+        "still_drained": [drain.as_json() for drain in drains],
+    }
+
+
+def idle_servers(servers: Servers) -> list[dict[str, str]]:
+    """Return the servers that get no clients although no override takes them out, with their state."""
+    idle = []
+    for service, server in servers:
+        if server.override is not None and server.override.strictness:
+            continue
+        state, weight = state_and_weight(service, server, tier_of(service))
+        if not weight:
+            word = "at weight 0" if state is State.UP else state.value
+            idle.append({"service": vs_name(service.vs), "server": str(server.rs.endpoint), "state": word})
+    return idle

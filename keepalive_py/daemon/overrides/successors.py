@@ -1,0 +1,148 @@
+"""Watches whether another node takes the VRRP instances of a drained node over, for `drain --node --wait`.
+
+A *successor* is another node whose adverts show that it is master. A drained instance stays in FAULT even if
+there is none, so a drain beside a peer that is drained or dead leaves the addresses to nobody. The watch ends
+such a drain, and this node becomes master again. It runs in the daemon, so that it also does so after the
+command was killed.
+
+Only a drain that asks for the watch is ended, and only until a successor was heard once. A later failure of
+the peer must not bring back a node on which somebody is working. Silence proves nothing for an instance that
+has never heard a peer, which may be alone on purpose, so its drain stays. If the silence is deceptive, the
+operator loses the drain, and this node competes for the addresses as it did before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable
+from typing import ClassVar, Final
+
+from keepalive_py.component import Component
+from keepalive_py.control.event_log import EventLog
+from keepalive_py.daemon.overrides.refusals import abbreviate
+from keepalive_py.node.component import Node
+from keepalive_py.node.drains import ALL, Drain
+from keepalive_py.system import log
+from keepalive_py.system.tasks import cancel_and_wait, start_task
+from keepalive_py.vrrp.component import InstanceView, VrrpComponent
+
+__all__ = ["Successors"]
+
+POLL_INTERVAL: Final = 0.2  # seconds
+MIN_SECONDS: Final = 3.0  # a backup needs up to a second to take over, and an unfit one up to three
+# The states of a watch, as the API shows them.
+PENDING: Final = "pending"
+HEARD: Final = "heard"
+NOT_VERIFIED: Final = "not_verified"
+
+
+class Successors(Component):
+    """The watches of this node's drains. `on_drain_ended` is awaited after a watch has ended its drain."""
+
+    name: ClassVar[str] = "successors"
+
+    def __init__(
+        self,
+        vrrp: VrrpComponent,
+        node: Node,
+        event_log: EventLog,
+        on_drain_ended: Callable[[], Awaitable[None]],
+    ) -> None:
+        self._vrrp = vrrp
+        self._node = node
+        self._event_log = event_log
+        self._on_drain_ended = on_drain_ended
+        # The instances that the drain of the node has taken out, each with its state before that.
+        self._roles: dict[str, str] = {}
+        self._results: dict[Drain, dict[str, str]] = {}
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def note_roles(self) -> None:
+        """Remember the state of each instance before a drain of the node.
+
+        A backup counts too, because it may be about to take over. A repeated drain keeps the earlier roles.
+        """
+        await self._vrrp.refresh()
+        roles = {}
+        for view in self._vrrp.views():
+            if view.status.get("state") in ("MASTER", "BACKUP"):
+                roles[view.name] = view.status["state"]
+            elif view.name in self._roles and self._is_out_by_node_drain(view):
+                roles[view.name] = self._roles[view.name]
+        self._roles = roles
+
+    def _is_out_by_node_drain(self, view: InstanceView) -> bool:
+        drained_names = self._node.drains.current
+        if any(address in drained_names for address in view.status.get("addresses", ())):
+            return False
+        # The fault "yield" outlasts the drain until the VRRP process has answered.
+        return ALL in drained_names or "yield" in view.status.get("faults", {})
+
+    def watch(self, drain: Drain, seconds: float) -> None:
+        """Begin to watch a drain of the node, for at most `seconds`."""
+        present = self._node.drains.all_of(ALL, time.time())
+        self._results = {other: result for other, result in self._results.items() if other in present}
+        if not self._roles:
+            return
+        self._set_result(drain, PENDING, list(self._roles))
+        task = start_task(self._run(drain, max(seconds, MIN_SECONDS)), self.name)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    def result_for(self, drain: Drain) -> dict[str, str] | None:
+        """Return the `state` of a drain's watch and its `evidence`, or None if the drain has no watch."""
+        return self._results.get(drain)
+
+    def _set_result(self, drain: Drain, state: str, unheard: list[str]) -> None:
+        evidence = f"no other master of vrrp_instance {abbreviate(unheard)} is heard" if unheard else ""
+        self._results[drain] = {"state": state, "evidence": evidence}
+
+    async def _run(self, drain: Drain, seconds: float) -> None:
+        now = asyncio.get_running_loop().time
+        deadline = now() + seconds
+        while True:
+            await asyncio.sleep(POLL_INTERVAL)
+            await self._vrrp.refresh()
+            if drain not in self._node.drains.all_of(ALL, time.time()):
+                return
+            is_late = now() >= deadline
+            unheard = [
+                view for view in self._vrrp.views() if view.name in self._roles and not _hears_master(view)
+            ]
+            if deserted := [view.name for view in unheard if self._lacks_successor(view, is_late=is_late)]:
+                await self._end(drain, deserted)
+                return
+            names = [view.name for view in unheard]
+            if is_late or all(map(_knows_silence, unheard)):
+                self._set_result(drain, NOT_VERIFIED if unheard else HEARD, names)
+                return
+            self._set_result(drain, PENDING, names)
+
+    def _lacks_successor(self, view: InstanceView, *, is_late: bool) -> bool:
+        """Tell whether the drain must end. A backup may only be waiting for its master's next advert, so the
+        end of the caller's time is not enough for it."""
+        return view.has_heard_peer and (
+            _knows_silence(view) or (is_late and self._roles[view.name] == "MASTER")
+        )
+
+    async def _end(self, drain: Drain, deserted: list[str]) -> None:
+        drains = self._node.drains
+        drains.set(ALL, [other for other in drains.all_of(ALL, time.time()) if other != drain])
+        text = f"Drain of the node ended: no other node has taken over vrrp_instance {abbreviate(deserted)}"
+        log.event(text)
+        self._event_log.record("address_undrained", text, reason="operator", by=drain.by)
+        await self._on_drain_ended()
+
+    async def release(self, *, keep_table: bool) -> None:
+        await cancel_and_wait(list(self._tasks))
+
+
+def _hears_master(view: InstanceView) -> bool:
+    """Until the instance is in FAULT, `other_master` is about the time before the drain."""
+    return view.status.get("state") == "FAULT" and view.status.get("other_master") is True
+
+
+def _knows_silence(view: InstanceView) -> bool:
+    """Tell whether the instance has listened for long enough to know that no other node is master."""
+    return view.status.get("state") == "FAULT" and view.status.get("other_master") is False

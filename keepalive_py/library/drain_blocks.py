@@ -1,0 +1,98 @@
+"""What becomes of the drain of `Control.drained` when its block ends.
+
+While a block runs, its drain has a unique reason, so that no other job ends it. But the next run of a job
+knows only the caller's reason. So a block that fails renames its drain to that reason, and a later block that
+succeeds ends it. The drains of blocks have `keep_others`, which tells them from an operator's override that
+happens to have the same reason. Such an override is neither replaced nor ended.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from keepalive_py.cli.client import RequestRejected
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.library.connection import Connection
+
+__all__ = ["end", "name_of", "rename"]
+
+RENAME_TIMEOUT: Final = 5.0  # seconds by which a silent daemon may delay the block's exception
+NOT_FOUND: Final = 404
+
+Row = dict[str, Any]
+
+
+def name_of(target: Row) -> str:
+    return str(target["server"] or target["vip"] or "the node")
+
+
+async def rename(
+    connection: Connection, target: Row, own_reason: str, reason: str, *, force: bool, wait: float
+) -> str:
+    """Give the drain of a failed block the caller's reason. Return a note for the exception, or "" if there
+    is no such drain. `force` and `wait` are the arguments of `drained`."""
+    try:
+        async with asyncio.timeout(RENAME_TIMEOUT):
+            final_reason = await _rename(connection, target, own_reason, reason, force=force, wait=wait)
+    except (KeepaliveError, TimeoutError):
+        return f"A drain of {name_of(target)} with the reason {own_reason!r} may stay."
+    return f"The drain of {name_of(target)} stays, with the reason {final_reason!r}." if final_reason else ""
+
+
+async def _rename(
+    connection: Connection, target: Row, own_reason: str, reason: str, *, force: bool, wait: float
+) -> str:
+    """Return the reason that the drain has afterwards, or "" if it has expired or was ended."""
+    listing = await connection.get("/v1/overrides", server=target["server"])
+    rows = listing["overrides" if target["server"] else "addresses"]
+    own = next((row for row in rows if row["reason"] == own_reason), None)
+    if own is None:
+        return ""
+    if not _are_of_blocks(row for row in rows if row["reason"] == reason):
+        return own_reason
+    # The new drain comes first, so that the target is drained at every moment.
+    seconds = max(own["expires_at"] - time.time(), 1.0) if own["expires_at"] else None
+    is_watched = (own.get("successor") or {}).get("state") == "pending"
+    await connection.post(
+        "/v1/overrides",
+        action="drain",
+        **target,
+        reason=reason,
+        seconds=seconds,
+        force=force or None,
+        keep_others=True,
+        successor_seconds=wait if is_watched else None,
+    )
+    await _delete(connection, target, own_reason)
+    return reason
+
+
+async def end(connection: Connection, target: Row, own_drain: Row, reason: str) -> Mapping[str, Any]:
+    """End the drain of a successful block, and that of a block which had failed before this one began.
+
+    Return the daemon's description of the overrides that remain.
+    """
+    reply = await _delete(connection, target, own_drain["reason"])
+    same_reason = [row for row in reply.get("kept", ()) if row["reason"] == reason]
+    are_earlier = all(row["created_at"] <= own_drain["created_at"] for row in same_reason)
+    if same_reason and are_earlier and _are_of_blocks(same_reason):
+        return await _delete(connection, target, reason)
+    return reply
+
+
+async def _delete(connection: Connection, target: Row, reason: str) -> Mapping[str, Any]:
+    try:
+        return dict(await connection.delete("/v1/overrides", **target, reason=reason))
+    except RequestRejected as error:
+        # "Not found" means that the drain has expired, or that an operator has ended it.
+        if error.status != NOT_FOUND:
+            raise
+        return error.details
+
+
+def _are_of_blocks(overrides: Iterable[Row]) -> bool:
+    # Release 0.8 does not show `keep_others` for the drain of an address.
+    return all(row["action"] == "drain" and row.get("keep_others", True) for row in overrides)

@@ -1,0 +1,301 @@
+"""Play one history, and compare the clients with what the commands have promised."""
+
+import json
+import random
+import shlex
+from collections import Counter
+from typing import NamedTuple
+
+from keepalive_py.lab.waiting import LabError, eventually
+from lab.jobs.site import PORT, SERVERS, VIPS
+
+STILL_DRAINED = 5  # an exit status
+STEPS = 5
+TOUCHED = SERVERS[:-1]  # the last server always serves
+
+
+class Violation(AssertionError):
+    pass
+
+
+class Target(NamedTuple):
+    address: str
+    service: str = ""
+    has_port: bool = False
+
+    @property
+    def words(self):
+        server = f"{self.address}:{PORT}" if self.has_port else self.address
+        return f"{server} --service {self.service}" if self.service else server
+
+    @property
+    def services(self):
+        return [self.service] if self.service else list(VIPS)
+
+    @property
+    def narrowness(self):
+        return bool(self.service), self.has_port
+
+    @classmethod
+    def of_row(cls, row):
+        address, _, port = row["server"].partition(":")
+        return cls(
+            address, next((name for name, vip in VIPS.items() if vip in row["service"]), ""), bool(port)
+        )
+
+
+class Promise(NamedTuple):
+    """What a command with the exit status 0 has set. `action` is the command, with the weight if any."""
+
+    target: Target
+    reason: str
+    action: str
+
+    @property
+    def takes_out(self):
+        return self.action != "weight 5"
+
+
+class Promises:
+    """The overrides of one node by the manual's rules, the oldest first."""
+
+    def __init__(self):
+        self.all = []
+
+    def add(self, new):
+        def is_replaced(old):
+            if old.target != new.target:
+                return False
+            if old.action == "drain" and new.action != "drain" and not new.reason:
+                return True
+            return old.reason == new.reason or (old.action == "weight 5" and new.action.startswith("weight"))
+
+        self.all = [*(old for old in self.all if not is_replaced(old)), new]
+
+    def end(self, target, reason):
+        self.all = [old for old in self.all if (old.target, old.reason) != (target, reason)]
+
+    def keeping_out(self, service, address):
+        matching = [
+            each for each in self.all if each.target.address == address and service in each.target.services
+        ]
+        return [
+            each
+            for index, each in enumerate(matching)
+            if each.takes_out
+            and not any(
+                later.reason == each.reason and later.target.narrowness > each.target.narrowness
+                for later in matching[index + 1 :]
+            )
+        ]
+
+    def serving(self, service):
+        return {address for address in SERVERS if not self.keeping_out(service, address)}
+
+
+def reason_option(reason):
+    return f" --reason {shlex.quote(reason)}" if reason else ""
+
+
+class History:
+    def __init__(self, site, seed):
+        self.site = site
+        self.chance = random.Random(seed)
+        self.log = []
+        self.counts = Counter()
+        shared = Promises()
+        self.promises = [shared if site.kind == "cluster" else Promises() for _ in site.nodes]
+        self.node_drains = [set() for _ in site.nodes]  # the reasons of the drains that have succeeded
+        self.job_reason = self.chance.choice(["deployment", "deployment {run}", ""])
+        self.job_names_its_drain = self.chance.random() < 0.5
+        self.job_target = self.random_target()
+        self.is_about_nodes = site.kind != "node" and self.chance.random() < 0.6
+        self.runs = 0
+
+    def random_target(self):
+        chance = self.chance
+        address = TOUCHED[chance.random() < 0.2]
+        return Target(address, chance.choice(["", "", *VIPS]), chance.random() < 0.25)
+
+    def play(self):
+        """Raises Violation."""
+        try:
+            for _ in range(STEPS):
+                self.chance.choice([self.run_job, self.act_as_operator])()
+            self.check_clients()
+        except LabError as error:
+            raise Violation(str(error)) from None
+
+    def run(self, node, line):
+        done = self.site.command(node, f"{line} --json")
+        self.log.append(f"lb{node}: {line} -> {done.returncode} {done.stderr.strip()}")
+        self.counts[f"commands with status {done.returncode}"] += 1
+        if done.returncode not in (0, 1, STILL_DRAINED):
+            raise Violation("an unexpected exit status")
+        return done
+
+    # ------------------------------------------------------------ actors
+
+    def run_job(self):
+        self.runs += 1
+        reason = self.job_reason.format(run=self.runs)
+        named = reason if self.job_names_its_drain else ""
+        for node in self.site.nodes if self.is_about_nodes else self.nodes_to_tell():
+            if self.is_about_nodes and self.chance.random() < 0.2:
+                return self.kill_node_drain(node, reason)
+            if not (
+                self.drain_node(node, reason) if self.is_about_nodes else self.set(node, "drain", reason)
+            ):
+                break
+            if self.chance.random() < 0.25:
+                self.act_as_operator()
+            if self.chance.random() < 0.3:
+                self.log.append("the job is cancelled")
+                self.counts["cancelled jobs"] += 1
+                break
+            if not (
+                self.undrain_node(node, named) if self.is_about_nodes else self.end(node, "undrain", named)
+            ):
+                break
+        return self.check_clients()
+
+    def act_as_operator(self):
+        chance = self.chance
+        reason = chance.choice(["corrupt disk", "corrupt disk", "anna's test", ""])
+        if self.is_about_nodes:
+            node = chance.choice(self.site.nodes)
+            chance.choice([self.drain_node, self.undrain_node])(node, reason)
+            return
+        target = chance.choice([self.job_target, Target(self.job_target.address), self.random_target()])
+        action = chance.choice(["disable", "disable", "drain", "weight 0", "weight 5", "undrain", "enable"])
+        for node in self.nodes_to_tell():
+            (self.end if action in ("undrain", "enable") else self.set)(node, action, reason, target)
+
+    def nodes_to_tell(self):
+        return [self.chance.choice(self.site.nodes)] if self.site.kind == "cluster" else self.site.nodes
+
+    # ------------------------------------------------------------ real servers
+
+    def set(self, node, action, reason, target=None):
+        target = target or self.job_target
+        command, _, weight = action.partition(" ")
+        is_success = not self.run(
+            node, f"{command} {target.words} {weight}{reason_option(reason)}"
+        ).returncode
+        if is_success:
+            self.promises[node].add(Promise(target, reason, action))
+            if action == "weight 5" and not self.gets_clients(node, target):
+                raise Violation("the weight has no effect")
+        self.check_clients(told=node)
+        return is_success
+
+    def end(self, node, command, reason, target=None):
+        target = target or self.job_target
+        promises = self.promises[node]
+        had_drain = any(each.target == target and each.action == "drain" for each in promises.all)
+        done = self.run(node, f"{command} {target.words}{reason_option(reason)}")
+        self.follow_deletion(node, done, reason)
+        if command == "undrain" and not reason:
+            left = [promises.keeping_out(service, target.address) for service in target.services]
+            is_drained = all(left) and any(each.action == "drain" for others in left for each in others)
+            if is_drained != (done.returncode == STILL_DRAINED):
+                raise Violation(f"the exit status does not tell that the server has {left}")
+            if had_drain and any(row["action"] != "drain" and row["reason"] for row in deleted_by(done)):
+                raise Violation("it has ended another override than a drain")
+        self.check_clients(told=node)
+        if done.returncode == STILL_DRAINED and self.chance.random() < 0.5:
+            for line in printed_commands(done):
+                self.follow_deletion(node, self.run(node, line), reason="")
+            left = [
+                each for service in target.services for each in promises.keeping_out(service, target.address)
+            ]
+            if any(each.action == "drain" for each in left):
+                raise Violation("the printed commands have left a drain")
+            self.check_clients(told=node)
+        return not done.returncode
+
+    def follow_deletion(self, node, done, reason):
+        for row in deleted_by(done):
+            if reason and row["reason"] != reason:
+                raise Violation("it has ended an override with another reason")
+            self.promises[node].end(Target.of_row(row), row["reason"])
+
+    def gets_clients(self, node, target):
+        return any(target.address in self.promises[node].serving(service) for service in target.services)
+
+    def check_clients(self, told=None):
+        """Compare the clients with the promises. Only the other node of a cluster may need a moment."""
+        for service in VIPS:
+            node, reached = self.site.observe(service)
+            self.counts["series of clients"] += 1
+            expected = self.promises[node].serving(service)
+            if reached != expected and self.site.kind == "cluster" and node != told:
+                what = f"the servers {expected} in {service} through lb{node}"
+                eventually(lambda: self.site.observe(service)[1] == expected, within=10, what=what)  # noqa: B023
+            elif reached != expected:
+                raise Violation(f"clients of {service} through lb{node} reach {reached}, and not {expected}")
+            if self.node_drains[node]:
+                raise Violation(
+                    f"clients come through lb{node}, which is drained for {self.node_drains[node]}"
+                )
+
+    # ------------------------------------------------------------ nodes
+
+    def node_drain_line(self, reason):
+        return f"drain --node --wait 30s --lock-timeout 0{reason_option(reason)}"
+
+    def drain_node(self, node, reason):
+        self.node_drains[node].discard(reason)
+        is_success = not self.run(node, self.node_drain_line(reason)).returncode
+        if is_success:
+            self.node_drains[node].add(reason)
+            self.check_clients()
+        return is_success
+
+    def kill_node_drain(self, node, reason):
+        """Cancel the job while it waits. The next actor may come before the daemon has heard a successor."""
+        self.node_drains[node].discard(reason)
+        with self.site.start_command(node, self.node_drain_line(reason)) as process:
+            process.stdout.readline()
+            process.kill()
+        self.log.append(f"lb{node}: {self.node_drain_line(reason)} is killed")
+        self.counts["killed commands"] += 1
+        if self.chance.random() < 0.5:
+            self.check_clients()
+
+    def undrain_node(self, node, reason):
+        done = self.run(node, f"undrain --node{reason_option(reason)}")
+        self.node_drains[node] -= {row["reason"] for row in deleted_by(done)}
+        is_back = not done.returncode
+        if done.returncode == STILL_DRAINED and self.chance.random() < 0.5:
+            for line in printed_commands(done):
+                self.node_drains[node] -= {row["reason"] for row in deleted_by(self.run(node, line))}
+            is_back = True
+        if is_back:
+            self.site.wait_served({list(VIPS)[node]: node})
+            self.check_clients()
+        return not done.returncode
+
+
+def deleted_by(done):
+    return json.loads(done.stdout)["deleted"] if done.stdout else []
+
+
+def printed_commands(done):
+    lines = [line.strip() for line in done.stderr.splitlines()]
+    commands = [line.removeprefix("keepalive-ctl ") for line in lines if line.startswith("keepalive-ctl ")]
+    if not commands:
+        raise Violation("it has printed no command")
+    return commands
+
+
+def play(site, seed):
+    """Return the counts of a history, and a description of its violation or ""."""
+    history = History(site, seed)
+    try:
+        history.play()
+    except Violation as violation:
+        return history.counts, "\n  ".join([f"seed {seed} ({site.kind}): {violation}", *history.log])
+    finally:
+        site.reset()
+    return history.counts, ""

@@ -1,0 +1,193 @@
+"""One or two nodes, a client and three real servers on a bridge, and what the client sees there."""
+
+import asyncio
+import contextlib
+import shlex
+import socket
+import subprocess
+from pathlib import Path
+
+from keepalive_py.cli.client import Client, RequestRejected
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.host import Host
+from keepalive_py.lab.waiting import eventually
+from lab.etcd import Etcd
+
+KINDS = ("node", "pair", "cluster")
+SERVERS = ("10.0.0.11", "10.0.0.12", "10.0.0.13")
+PORT = 7000
+VIPS = {"shop": "10.0.0.101", "blog": "10.0.0.102"}  # by service; the first node prefers the first
+ETCD_URL = "http://10.0.0.254:2379"
+LIMIT = 90.0  # seconds for a command, or until a master serves
+TARGET_FIELDS = ("server", "service", "vip", "node")
+REQUESTS = 2 * len(SERVERS)  # with `rr`, these reach every server
+
+
+def vrrp_instance(number, service, is_preferred):
+    return f"""vrrp_instance {service} {{
+    interface eth0
+    version 3
+    advert_int 0.4
+    virtual_router_id {number}
+    priority {200 if is_preferred else 100}
+    virtual_ipaddress {{
+        {VIPS[service]}/32
+    }}
+}}
+"""
+
+
+def virtual_server(service):
+    servers = "".join(f"    real_server {server} {PORT} {{\n    }}\n" for server in SERVERS)
+    return f"""virtual_server {VIPS[service]} 80 {{
+    name {service}
+    protocol TCP
+    lvs_sched rr
+    lvs_method FNAT
+    laddr_group_name local
+{servers}}}
+"""
+
+
+class _Answer(asyncio.Protocol):
+    def connection_made(self, transport):
+        server, source = (transport.get_extra_info(name)[0] for name in ("sockname", "peername"))
+        transport.write(f"{server} {source}".encode())
+        transport.close()
+
+
+class Site:
+    """Nodes are numbered from 0. `programs` has for each the directory of its commands, or None for ours."""
+
+    def __init__(self, directory, kind, programs=(None, None)):
+        self.kind = kind
+        self.nodes = range(1 if kind == "node" else 2)
+        self.daemons = []
+        self._closing = contextlib.ExitStack()
+        try:
+            self._build(directory, programs)
+        except BaseException:
+            self.close()
+            raise
+
+    def _build(self, directory, programs):
+        self._switch = self._host("switch")
+        self._switch.ip("link add br0 up type bridge", "address add 10.0.0.254/24 dev br0")
+        self._client = self._connected_host("client", "10.0.0.1")
+        servers = self._connected_host("servers", *SERVERS)
+        self._closing.callback(
+            servers.call, servers.run(servers.loop.create_server(_Answer, SERVERS, PORT)).close
+        )
+        if self.kind == "cluster":
+            etcd = Etcd(directory)
+            etcd.urls = [ETCD_URL]
+            self._closing.callback(etcd.close)
+            self._switch.call(etcd.start)
+            self._switch.inside(etcd.wait_ready)
+        for node in self.nodes:
+            host = self._connected_host(f"lb{node}", f"10.0.0.{2 + node}")
+            host.sysctl("net.ipv4.ip_forward", 1)
+            servers.route(f"10.200.0.{node + 1}/32", f"10.0.0.{2 + node}")
+            if self.kind == "node":
+                host.add_addresses("eth0", *VIPS.values())
+            self._start_daemon(node, host, directory / f"lb{node}", programs[node])
+            # Alone, the first node is master of both addresses. So each node hears the other.
+            self.wait_served(dict(zip(VIPS, (0, node), strict=True)))
+
+    def _host(self, name):
+        host = Host(name)
+        self._closing.callback(host.close)
+        return host
+
+    def _connected_host(self, name, *addresses):
+        host = self._host(name)
+        host.connect("eth0", self._switch, name)
+        self._switch.ip(f"link set {name} master br0")
+        host.add_addresses("eth0", *(f"{address}/24" for address in addresses))
+        return host
+
+    def _start_daemon(self, node, host, directory, programs):
+        directory.mkdir()
+        options = ("-G", "--dataplane", "nftables", "--state-directory", str(directory / "state"))
+        daemon = KeepalivePy(host, directory, options=options)
+        if programs is not None:
+            daemon.program = str(programs / "keepalive-py")
+        blocks = [f"local_address_group local {{\n    10.200.0.{node + 1}\n}}\n", *map(virtual_server, VIPS)]
+        if self.kind != "node":
+            blocks += [vrrp_instance(index + 1, service, index == node) for index, service in enumerate(VIPS)]
+        if self.kind == "cluster":
+            blocks.append(f"cluster {{\n    name web\n    node lb{node}\n    endpoint {ETCD_URL}\n}}\n")
+        daemon.config.write_text("".join(blocks))
+        self.daemons.append(daemon)
+        self._closing.callback(lambda: daemon.child and daemon.stop())
+        daemon.start_and_wait()
+
+    def start_command(self, node, line):
+        """Start `keepalive-ctl` with the arguments of a shell's command line."""
+        daemon = self.daemons[node]
+        words = [Path(daemon.program).with_name("keepalive-ctl"), *shlex.split(line)]
+        environment = {"KEEPALIVE_CONTROL": str(daemon.control), "PYTHONUNBUFFERED": "1"}
+        return subprocess.Popen(
+            words, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+        )
+
+    def command(self, node, line):
+        with self.start_command(node, line) as process:
+            output, errors = process.communicate(timeout=LIMIT)
+        return subprocess.CompletedProcess(line, process.returncode, output, errors)
+
+    def forget_neighbours(self):
+        """A node that has given an address up still forwards what a client with a stale ARP entry sends."""
+        self._client.ip("neighbour flush dev eth0")
+
+    def request(self, service):
+        """Return the node and the server that answer a new connection, or None."""
+        with self._client.call(socket.socket) as connection, contextlib.suppress(OSError, ValueError):
+            connection.settimeout(0.5)
+            connection.connect((VIPS[service], 80))
+            server, source = connection.recv(100).decode().split()
+            return int(source.rpartition(".")[2]) - 1, server
+        return None
+
+    def observe(self, service):
+        """Wait until one node answers a series of clients. Return it, and the servers that they reach."""
+        answers = []
+
+        def is_steady():
+            answers.clear()
+            self.forget_neighbours()
+            while len(answers) < REQUESTS and (answer := self.request(service)):
+                answers.append(answer)
+            return len(answers) == REQUESTS and len({node for node, _ in answers}) == 1
+
+        eventually(is_steady, within=LIMIT / 3, what=f"a master that serves {service}")
+        return answers[0][0], {server for _, server in answers}
+
+    def wait_served(self, nodes):
+        """Wait until the clients of these services come through these nodes."""
+        eventually(
+            lambda: all(self.observe(service)[0] == node for service, node in nodes.items()),
+            within=LIMIT / 3,
+            what=f"clients through the nodes {nodes}",
+        )
+
+    def reset(self):
+        """End all overrides, and wait until each node is master of its own address."""
+        for daemon in self.daemons:
+            client = Client(str(daemon.control))
+
+            def is_clean(client=client):
+                listing = client.get("/v1/overrides")
+                rows = listing["overrides"] + listing["addresses"]
+                with contextlib.suppress(RequestRejected):  # etcd or the daemon has ended it meanwhile
+                    for row in rows[:1]:
+                        client.delete(
+                            "/v1/overrides", **{name: row.get(name) or None for name in TARGET_FIELDS}
+                        )
+                return not rows
+
+            eventually(is_clean, within=LIMIT, what="the end of all overrides")
+        self.wait_served(dict(zip(VIPS, (0, self.nodes[-1]), strict=True)))
+
+    def close(self):
+        self._closing.close()

@@ -1,0 +1,105 @@
+"""`drain --node --wait` in a VRRP pair succeeds only if the clients have another node."""
+
+import asyncio
+import contextlib
+
+import pytest
+from lab.jobs.site import VIPS, Site
+
+from keepalive_py.lab.waiting import eventually
+from keepalive_py.library import Control, KeepaliveError
+
+DRAIN = "drain --node --wait 30s --reason job"
+
+
+@pytest.fixture
+def pair(tmp_path):
+    with contextlib.closing(Site(tmp_path, "pair")) as site:
+        yield site
+
+
+def reasons(pair, node):
+    return [
+        row["reason"]
+        for row in asyncio.run(Control(pair.daemons[node].control).get("/v1/overrides"))["addresses"]
+    ]
+
+
+def drain_the_peer(pair):
+    done = pair.command(1, DRAIN)
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "no longer announced"), done
+
+
+def test_without_a_successor_the_drain_ends_and_fails_also_when_it_is_repeated_at_once(pair):
+    drain_the_peer(pair)
+    for line in (DRAIN, DRAIN, "drain --node --wait 1s --json"):
+        done = pair.command(0, line)
+        assert (done.returncode, "no other node was heard" in done.stderr) == (1, True), done
+        assert reasons(pair, 0) == []
+    pair.wait_served(dict.fromkeys(VIPS, 0))
+
+    assert pair.command(0, f"{DRAIN} --force").returncode == 0
+    pair.forget_neighbours()
+    assert [pair.request(service) for service in VIPS] == [None, None]
+    done = pair.command(0, f"{DRAIN}2")
+    assert (done.returncode, "keepalive-ctl undrain --node --reason job\n" in done.stderr) == (1, True), done
+    assert reasons(pair, 0) == ["job"]
+
+
+def test_the_drain_ends_although_its_command_or_block_is_cancelled(pair):
+    drain_the_peer(pair)
+    with pair.start_command(0, DRAIN) as process:
+        assert "drained" in process.stdout.readline()
+        process.kill()
+    pair.wait_served(dict.fromkeys(VIPS, 0))
+
+    async def patch(timeout):
+        async with asyncio.timeout(timeout), Control(pair.daemons[0].control).drained(node=True, wait=30):
+            pytest.fail("the block must not run")
+
+    with pytest.raises(KeepaliveError, match="no other node was heard"):
+        asyncio.run(patch(None))
+    with pytest.raises(TimeoutError):
+        asyncio.run(patch(1))
+    pair.wait_served(dict.fromkeys(VIPS, 0))
+
+
+def test_a_later_failure_of_the_successor_leaves_the_drain(pair):
+    drain_the_peer(pair)
+    pair.daemons[0].stop()
+    daemon = pair.daemons[1]
+
+    def knows_silence():
+        return all(
+            row["other_master"] is False
+            for row in asyncio.run(Control(daemon.control).get("/v1/vrrp"))["instances"]
+        )
+
+    eventually(knows_silence, within=60, what=daemon.tail)
+    assert reasons(pair, 1) == ["job"]
+
+
+def test_a_peer_is_remembered_through_a_restart_and_a_lone_node_is_not_verified(pair):
+    pair.daemons[0].stop()
+    daemon = pair.daemons[1]
+    daemon.stop()
+    daemon.start_and_wait()
+    pair.wait_served(dict.fromkeys(VIPS, 1))
+    assert pair.command(1, DRAIN).returncode == 1
+
+    daemon.stop()
+    (daemon.directory / "state/vrrp-peers.json").unlink()
+    daemon.start_and_wait()
+    pair.wait_served(dict.fromkeys(VIPS, 1))
+    done = pair.command(1, "drain --node --wait 1s")
+    assert (done.returncode, "not verified: no other master" in done.stdout) == (0, True), done
+    assert reasons(pair, 1) == [""]
+
+
+def test_an_address_that_is_drained_on_both_nodes_needs_no_successor(pair):
+    for node in pair.nodes:
+        assert pair.command(node, f"drain --vip {VIPS['blog']} --wait 30s").returncode == 0
+    assert pair.command(0, DRAIN).returncode == 0
+    pair.wait_served({"shop": 1})
+    assert pair.command(0, "undrain --node").returncode == 0
+    pair.wait_served({"shop": 0})
