@@ -66,7 +66,7 @@ from keepalive_py.config.schema.declarations import (
 )
 from keepalive_py.config.schema.registry import Language
 from keepalive_py.config.schema.value_types import Block, Script, ScriptLine
-from keepalive_py.config.side_file import extend_virtual_servers, merge_targets
+from keepalive_py.config.side_file import describe_unmatched, extend_virtual_servers, merge_targets
 from keepalive_py.config.table_size import check_table_size
 from keepalive_py.config.twins import check_names, with_joint_checks
 from keepalive_py.config.vrrp_consistency import check_vrrp
@@ -310,7 +310,9 @@ class _Loader:
         if stale_heads:
             assert self.last_cache is not None
             raise StaleCache(self.last_cache.without(stale_heads))
+        main_count = len(self.main_blocks)
         uncacheable = self._merge_side_blocks(main_by_head)  # adds the heads that only the side file has
+        self._record_matches(self.main_blocks[main_count:])
         for head, blocks in side_by_head.items():
             self._record_joint_key(head, main_by_head[head], blocks, is_cacheable=head not in uncacheable)
         self.top.values["virtual_servers"] = self.main_blocks
@@ -342,6 +344,18 @@ class _Loader:
             if not targets or has_diagnostic:
                 uncacheable.add(draft.head)
         return uncacheable
+
+    def _record_matches(self, added: list[ServiceBlock]) -> None:
+        """Record what the side file extends. `added` are its blocks that have matched nothing."""
+        unmatched = []
+        for draft in added:
+            assert isinstance(draft, Draft)
+            block = describe_unmatched(draft)
+            draft.values["is_unmatched_extension"] = not block.has_main_keywords
+            unmatched.append(block)
+        heads = frozenset(block.head for block in self.side_blocks)
+        self.top.values["unmatched_blocks"] = unmatched
+        self.top.values["extended_services"] = heads - {block.head for block in unmatched}
 
     def _record_joint_key(
         self,
@@ -593,7 +607,10 @@ def _is_cacheable(service: VirtualServer) -> bool:
     """Return whether a virtual server can be cached: only its text and the context decide its meaning.
 
     That is not so with a script, which can change on the disk, or with a check that refers to an earlier
-    block."""
+    block. Nor if another file attaches its allow list: a reload must know which file that is today."""
+    attached = service.allow_list_where
+    if attached is not None and service.where is not None and attached.file != service.where.file:
+        return False
     refers_to_block = any(check.NAMES_A_BLOCK for server in service.real_servers for check in server.checks)
     return not refers_to_block and next(service_scripts(service), None) is None
 

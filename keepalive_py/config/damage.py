@@ -11,18 +11,19 @@ diagnostic about a setting that is written but ignored (`Diagnostic.is_loss`).
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final
 
-from keepalive_py.config.blocks.access_lists import AccessKeywords, AccessList
+from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessKeywords, AccessList
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.new_diagnostics import new_losses
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.unmatched_blocks import lost_extensions
 
-__all__ = ["has_new_damage", "has_new_unreadable_file", "loses_access_list"]
+__all__ = ["has_new_damage", "has_new_unreadable_file", "ignores_access_keyword", "loses_access_list"]
 
 # The codes of the diagnostics which show that part of a file is missing or was not read.
 NOT_READ_TO_THE_END: Final = frozenset({
@@ -35,7 +36,7 @@ WITHOUT_TEXT: Final = (SourceProblem.MISSING, SourceProblem.NULL, SourceProblem.
 BROKEN_LIST: Final = frozenset({"empty-allow-list", "incomplete-list"})
 ACCESS_KEYWORDS: Final = frozenset(
     name for keyword in keywords_of(AccessKeywords) for name in (keyword.name, *keyword.aliases)
-)
+) | {ALLOW, DENY}
 
 
 def has_new_damage(
@@ -67,13 +68,21 @@ def _is_truncated_keyword(diagnostic: Diagnostic, texts: Mapping[str, bytes]) ->
 def _is_damage(diagnostic: Diagnostic) -> bool:
     if diagnostic.drops_block or diagnostic.code in NOT_READ_TO_THE_END or diagnostic.code in BROKEN_LIST:
         return True
-    # `replacement` is the suggested spelling. If a keyword that attaches an access list is misspelt, the
-    # service runs without that list.
-    return diagnostic.replacement in ACCESS_KEYWORDS
+    return ignores_access_keyword(diagnostic)
 
 
-def loses_access_list(old: Config, new: Config) -> bool:
-    """Return whether a service that is in both configurations has fewer usable access lists than before."""
+def ignores_access_keyword(diagnostic: Diagnostic) -> bool:
+    """Return whether a keyword of access lists is misspelt or misplaced, so that a service lacks its list."""
+    is_misplaced = diagnostic.code == "unknown-keyword" and diagnostic.keyword in ACCESS_KEYWORDS
+    return is_misplaced or diagnostic.replacement in ACCESS_KEYWORDS  # the suggested spelling
+
+
+def loses_access_list(old: Config, new: Config, kept: Container[str] = ()) -> bool:
+    """Return whether a service has fewer usable access lists than before, or the side file's list has lost
+    its service. The services named in `kept` have lost their allow list earlier.
+    """
+    if any(block.has_access_list for block in lost_extensions(old, new)):
+        return True
     with_lists = {service_name(vs): vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
     if not with_lists:
         return False
@@ -81,7 +90,8 @@ def loses_access_list(old: Config, new: Config) -> bool:
         before = with_lists.get(service_name(vs))
         if before is None:
             continue
-        if _count_usable(vs.allow_list, new.allow_lists) < _count_usable(before.allow_list, old.allow_lists):
+        allow_lists = 0 if service_name(vs) in kept else _count_usable(before.allow_list, old.allow_lists)
+        if _count_usable(vs.allow_list, new.allow_lists) < allow_lists:
             return True
         if _count_usable(vs.deny_list, new.deny_lists) < _count_usable(before.deny_list, old.deny_lists):
             return True

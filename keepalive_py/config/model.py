@@ -27,7 +27,7 @@ from keepalive_py.config.blocks.global_defs import TOP_LEVEL_GLOBALS, GlobalDefs
 from keepalive_py.config.blocks.real_server import RealServer
 from keepalive_py.config.blocks.ssl import SslFiles
 from keepalive_py.config.blocks.track_file import TrackFile
-from keepalive_py.config.blocks.virtual_server import ServiceHead, SorryServer, VirtualServer
+from keepalive_py.config.blocks.virtual_server import Service, ServiceHead, SorryServer, VirtualServer
 from keepalive_py.config.blocks.virtual_server_group import (
     GROUP_LINES,
     LOCAL_LINES,
@@ -49,6 +49,7 @@ from keepalive_py.config.keywords.service_flags import SchedulerFlag
 from keepalive_py.config.schema.declarations import Keyword, OnDuplicate, keyword
 from keepalive_py.config.schema.global_value_types import LvsFlushOnStop, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.config.schema.value_types import Block, Script, Word
+from keepalive_py.config.side_file import UnmatchedBlock
 from keepalive_py.dataclasses import dataclass, field
 
 __all__ = [
@@ -170,6 +171,9 @@ class Config:
     # The virtual servers that are left out because they have no real server. Only their address and port,
     # firewall mark or group are set.
     empty_services: tuple[VirtualServer, ...] = field(default=(), compare=False, repr=False)
+    # The virtual servers that the side file extends, and those of its blocks that extend none.
+    extended_services: frozenset[Service] = field(default=frozenset(), compare=False, repr=False)
+    unmatched_blocks: tuple[UnmatchedBlock, ...] = field(default=(), compare=False, repr=False)
     files: tuple[str, ...] = field(default=(), compare=False)
     # A running daemon replaces each pool by its current members. In the resulting model, this is the original
     # model of the files.

@@ -10,7 +10,12 @@ from __future__ import annotations
 import enum
 from typing import Final, NamedTuple
 
-__all__ = ["FINAL_KINDS", "Reason", "ReasonKind", "reasons_of"]
+__all__ = ["FINAL_KINDS", "LOADED_BY_WATCH", "NOT_IN_EFFECT", "Reason", "ReasonKind", "reasons_of"]
+
+# The commands recognize these texts, also from nodes of other releases. The first says what a trial has not
+# verified, and the second begins a warning of a reload.
+LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
+NOT_IN_EFFECT: Final = "a part of the configuration is not in effect"
 
 
 class ReasonKind(enum.Enum):

@@ -18,15 +18,46 @@ check also has a `context`, in which `context.server` is the server's endpoint.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from keepalive_py.config.blocks.access_lists import LIST_FIELDS, with_earlier_lists
+from keepalive_py.config.blocks.virtual_server import Service
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.known_blocks import KnownBlock
+from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.repeated_servers import RepeatedServer
 from keepalive_py.config.schema.declarations import Draft, keywords_of
-from keepalive_py.net import Endpoint
+from keepalive_py.net import Endpoint, Protocol
 
-__all__ = ["extend_virtual_servers", "merge_targets"]
+__all__ = ["UnmatchedBlock", "describe_unmatched", "extend_virtual_servers", "merge_targets"]
+
+
+class UnmatchedBlock(NamedTuple):
+    """A `virtual_server` of the side file that extends nothing. `protocol` is None unless it is written."""
+
+    head: Service
+    protocol: Protocol | None
+    title: str
+    where: Span | None
+    has_servers: bool
+    has_main_keywords: bool  # it has a keyword that no extension can have, such as `lb_algo`
+    has_access_list: bool
+
+
+def describe_unmatched(side: Draft) -> UnmatchedBlock:
+    extension_fields = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
+    others = side.written.keys() - {*extension_fields, "real_servers", "protocol"}
+    if side.values.get("forwarding") is Forwarding.FNAT:
+        others.discard("forwarding")
+    return UnmatchedBlock(
+        side.head,
+        side.values.get("protocol"),
+        side.title,
+        side.where,
+        has_servers=bool(side.values.get("real_servers") or side.values.get("dns_pools")),
+        has_main_keywords=bool(others),
+        has_access_list=any(side.values.get(name) for name in LIST_FIELDS),
+    )
 
 
 def merge_targets(side: Draft, same_head: list[Draft | KnownBlock]) -> list[Draft]:

@@ -100,4 +100,5 @@ async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: Lo
         # `validate_reload` has refused changes of fixed settings, so here this kind means a replaced program.
         if ReasonKind.NEEDS_RESTART in validation.kinds:
             return ""  # only the new program has the code for these files
+    validation = life_cycle.with_held_edits(validation, files)
     return f"{validation.refusal}; {validation.remedy}".removesuffix("; ")  # "" if both are empty

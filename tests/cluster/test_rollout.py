@@ -15,7 +15,9 @@ from lab.cluster_nodes import SERVERS, Node, Nodes
 from until import until
 
 from keepalive_py.cluster.component import ClusterComponent
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.trial.trial import NodeTrial
+from keepalive_py.dataclasses import replace
 
 SETTLE_TIME = 0.3  # seconds
 A, B = "10.0.0.1:80", "10.0.0.2:80"
@@ -72,6 +74,22 @@ async def test_the_nodes_follow_one_after_the_other(
     output = capsys.readouterr().out
     assert "weight 5" in output
     assert "more memory" in output
+
+
+@pytest.mark.parametrize(("watching", "status"), [(2, 0), (3, 1)])
+async def test_a_rollout_fails_if_the_watch_has_left_no_node_to_try_it(cluster, capsys, watching, status):
+    for node in cluster[:watching]:
+        runtime = node.daemon.runtime
+        runtime.reloader.options = replace(runtime.reloader.options, watch=True)
+        write(node, SERVERS.replace("weight 1", "weight 5"))
+        await runtime.life_cycle.submit(ReloadRequest()).result()  # as `--watch` does
+    assert await cluster[0].ctl("cluster", "config", "put", "--json") == status
+    assert ("no node has tried it" in capsys.readouterr().err) == bool(status)
+
+
+async def test_a_version_that_is_only_published_says_so(cluster: list[Node], capsys) -> None:
+    assert await put(cluster[0], SERVERS.replace("weight 1", "weight 5"), "--no-wait") == 0
+    assert "not verified: no node is known to run it yet" in capsys.readouterr().out
 
 
 async def test_diff_sees_a_change_of_only_a_secret_and_does_not_show_it(cluster: list[Node], capsys) -> None:

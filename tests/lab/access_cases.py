@@ -110,6 +110,47 @@ def test_lists_admit_and_deny_clients_of_both_families(chain):
     assert "keepalive_py_access" not in firewall.tables(chain.node)
 
 
+@pytest.mark.parametrize("accident", ["emptied", "deleted"])
+def test_a_restart_keeps_a_lost_allow_list_until_a_confirmation(chain, accident):
+    chain.add_clients(4, NUMBERS)
+    chain.daemon.options += (f"--state-directory={chain.daemon.config.parent}/state",)
+    side = chain.daemon.config.with_name("keepalive_py.conf")
+    extension = f"virtual_server {VIP[4]} 80 {{\n{ALLOW}\n}}\n"
+    side.write_text(group("allow", "10.1.0.16-17") + extension)
+    chain.run(service(4, 80))
+    expect(chain, [16, 17], VIP[4])
+    side.write_text(group("allow") + extension) if accident == "emptied" else side.unlink()
+    for port in (81, 82):
+        chain.daemon.stop()
+        chain.run(service(4, 80), service(4, port))
+        expect(chain, NUMBERS, VIP[4], port)
+        expect(chain, [16, 17], VIP[4])
+    chain.daemon._call_and_wait(lambda: chain.daemon.send(upgrade.SIGNAL), "Startup complete")
+    chain.ctl("reload")
+    expect(chain, [16, 17], VIP[4])
+    assert "critical" in chain.problems()["access_list_kept"]
+    chain.ctl("reload", "--confirm")
+    expect(chain, NUMBERS, VIP[4])
+    assert "access_list_kept" not in chain.problems()
+
+
+def test_a_port_that_changes_only_in_the_main_file_opens_nothing(chain):
+    chain.add_clients(4, NUMBERS)
+    chain.daemon.options += (f"--state-directory={chain.daemon.config.parent}/state",)
+    side = chain.daemon.config.with_name("keepalive_py.conf")
+    side.write_text(group("allow", "10.1.0.16") + f"virtual_server {VIP[4]} 80 {{\n{ALLOW}\n}}\n")
+    chain.run(service(4, 80))
+    chain.daemon.config.write_text(POOLS + service(4, 81))
+    chain.daemon.reload()
+    eventually(lambda: "reload_refused" in chain.problems(), within=20, what=chain.daemon.tail)
+    chain.daemon.stop()
+    chain.daemon.start_and_wait()
+    expect(chain, [16], VIP[4])
+    side.write_text(side.read_text().replace(" 80 ", " 81 "))
+    chain.ctl("reload")
+    expect(chain, [16], VIP[4], 81)
+
+
 def test_groups_marks_all_ports_and_the_syn_proxy(chain):
     chain.add_clients(4, NUMBERS)
     to_port = rule.only(Family.INET, Protocol.TCP) + rule.load(rule.DESTINATION_PORT)

@@ -423,6 +423,7 @@ class VirtualServer(
         doc="A real server.",
     )
     where: Span | None = field(default=None, compare=False)
+    allow_list_where: Span | None = field(default=None, compare=False, repr=False)  # its `waddr_group_name`
     has_python_checks: bool = field(default=False, init=False, compare=False, repr=False)
     has_dns_pools: bool = field(default=False, init=False, compare=False, repr=False)
     # Its `dns_pool` blocks have been replaced by their members.

@@ -91,6 +91,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     _check_sorry_family(draft)
     check_failover(draft)
     check_lists(draft, context.allow_lists, context.deny_lists)
+    values["allow_list_where"] = draft.written.get("allow_list")
     resolve_clients(draft, context.service_defaults, group)
     _resolve_fullnat(draft, context)
     result: VirtualServer = build_block(draft)
@@ -113,8 +114,14 @@ def _pop_server_drafts(draft: Draft, *, allows_nat64: bool) -> tuple[list[Any], 
 def _report_empty_service(draft: Draft, context: BuildContext, *, has_backups: bool) -> None:
     # This blocks a reload only if backup servers are dropped with the service. A pool may be empty on
     # purpose, and a server that was dropped for an error has its own diagnostic.
-    summary = f"{draft.title} has no real servers: it is left out"
-    draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=has_backups, drops_block=True)
+    # Whether an extension without its service blocks a reload is decided by `unmatched_blocks`.
+    if draft.values.get("is_unmatched_extension"):
+        summary = f"{draft.title} matches no virtual server of the main file: it is left out"
+        note = "correct its first line or its protocol, or remove the block"
+        draft.report("no-real-server", summary, note, loses=False, drops_block=True)
+    else:
+        summary = f"{draft.title} has no real servers: it is left out"
+        draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=has_backups, drops_block=True)
     head = draft.head
     context.empty_services.append(
         VirtualServer(endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, where=draft.where)

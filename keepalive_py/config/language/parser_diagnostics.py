@@ -275,6 +275,7 @@ class ParserDiagnostics:
                 context_title=draft.title,
                 label=suggestion.advice,
                 replacement=suggestion.replacement,
+                keyword="" if hides_word else word.text,
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
                 loses=is_block or not is_meaningless,

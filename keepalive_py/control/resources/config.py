@@ -27,7 +27,8 @@ NUMBER: Final = Field(
 CONFIRM: Final = Field(
     name="confirm",
     doc="Reload in spite of the reasons for which the last reload was refused; any new reason still refuses "
-    "it. If no reload was refused, accept any configuration that the daemon could start with.",
+    "it. If no reload was refused, accept any configuration that the daemon could start with, even "
+    "one that has lost an allow list or has an edit that was rolled back.",
     type="boolean",
     default=False,
 )

@@ -1,4 +1,4 @@
-"""Finds lines or files whose absence in a new configuration would silently change what runs. Pure.
+"""Finds lines whose absence in a new configuration would silently change what runs. Pure.
 
 `reload_checks` refuses a reload with one of these findings:
 
@@ -7,7 +7,6 @@
 | the last `unicast_peer` | a VRRP instance turns to multicast |
 | `protocol` | a UDP service, for example, is replaced by a TCP service |
 | `lb_kind` | a service gets the default forwarding method |
-| the file with an `allow_list` line | a service admits all clients |
 
 `VirtualServer.unwritten` names the settings for which a block has no line. A template can hide such an
 absence by writing its own default, so it marks that line with the comment DEFAULT_MARKER.
@@ -29,17 +28,11 @@ __all__ = ["changes_by_absence"]
 Finding = tuple[Span | None, str]  # the place in a file, and the message
 
 
-def changes_by_absence(
-    old: Config, new: Config, texts: Mapping[str, bytes], lost_file: str
-) -> Iterator[Finding]:
-    """Yield each change with its location.
-
-    `texts` are the new files by path. `lost_file` is the path of a file that the running configuration has
-    read and that is missing now, or "".
-    """
+def changes_by_absence(old: Config, new: Config, texts: Mapping[str, bytes]) -> Iterator[Finding]:
+    """Yield each change with its location. `texts` are the new files by path."""
     yield from _turned_to_multicast(old, new)
     template_defaults = set(_blocks_with_default_protocol(texts))
-    suspects = [vs for vs in new.virtual_servers if vs.unwritten or lost_file or template_defaults]
+    suspects = [vs for vs in new.virtual_servers if vs.unwritten or template_defaults]
     if not suspects:
         return
     # The list is reversed so that the first of several equal virtual servers wins in the dict.
@@ -56,8 +49,6 @@ def changes_by_absence(
         if method:
             effect = f"{service_name(vs)} would turn from {method} to {vs.forwarding.value}"
             yield vs.where, f"no lb_kind is set, so {effect}: add `lb_kind`"
-        elif lost_file and before.allow_list and not vs.allow_list:
-            yield vs.where, f"without {lost_file}, {service_name(vs)} would admit all clients"
 
 
 def _forgotten_protocol(

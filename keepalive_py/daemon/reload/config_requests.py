@@ -93,6 +93,7 @@ class ConfigRequests:
             "refused": None if rejected is None else rejected.as_json(),
             "pending_confirmation": None if pending is None else pending_json(pending),
             "holds": [hold.as_json() for hold in life_cycle.holds],
+            "kept_lists": running.kept_lists.lines()[:MAX_SHOWN],
             "last_plan": list(reloader.changes[:MAX_SHOWN]),
             "warnings": life_cycle.warnings[:MAX_SHOWN],
             # The reasons against the last reload that a confirmation has overridden.
@@ -153,19 +154,24 @@ class ConfigRequests:
     async def preview_text(self, path: str, content: bytes) -> Json:
         reloader = self._reloader
         candidate = Candidate(path, content)
-        return await self._preview(
-            lambda: reloader.with_offered_pools(load(reloader.options, candidate=candidate))
-        )
+        return await self._preview(lambda: self._as_at_reload(load(reloader.options, candidate=candidate)))
 
     async def _preview(self, read: Callable[[], LoadedConfig]) -> Json:
         running, loaded, validation = await self._validate(read)
-        with loading_config():  # keeps the event loop responsive while the thread computes
-            preview = await asyncio.to_thread(describe, running, loaded, validation)
         # An edit on trial has a hold in case of a crash, which must not be shown as a failed trial.
         is_on_trial = self._life_cycle.state is State.ON_TRIAL
+        if not is_on_trial:
+            validation = self._life_cycle.with_held_edits(validation, loaded)
+        with loading_config():  # keeps the event loop responsive while the thread computes
+            preview = await asyncio.to_thread(describe, running, loaded, validation)
         failures = [] if is_on_trial else [reason.text for reason in self._life_cycle.hold_reasons(loaded)]
         removed = [] if loaded.config is None else await self._find_removed(loaded.config)
-        return {**preview, "failed_trials": failures, "removed_services": removed[:MAX_SHOWN]}
+        return {
+            **preview,
+            "failed_trials": failures,
+            "reverted_files": self._life_cycle.reverted_files(loaded),
+            "removed_services": removed[:MAX_SHOWN],
+        }
 
     async def _validate(self, read: Callable[[], LoadedConfig]) -> DryRun:
         """Validate a reload to the configuration that `read` loads."""
@@ -185,13 +191,18 @@ class ConfigRequests:
         reloader = self._reloader
         options = self._reloader.options
         if not token:
-            return reloader.with_offered_pools(reloader.load_config(options, capture=None))
+            return self._as_at_reload(reloader.load_config(options, capture=None))
         try:
             candidate = Candidate.fetch(paths(options, reloader.running.loaded.settings).control or "", token)
         except OSError as error:
             raise bad_request("bad-value", f"`candidate` cannot be read: {error.strerror}") from None
         candidate.path = candidate.path or usual_target(options)
-        return reloader.with_offered_pools(load(options, candidate=candidate))
+        return self._as_at_reload(load(options, candidate=candidate))
+
+    def _as_at_reload(self, loaded: LoadedConfig) -> LoadedConfig:
+        """Add what a reload takes from the running daemon: kept allow lists and registered servers."""
+        reloader = self._reloader
+        return reloader.with_offered_pools(loaded.keeping(reloader.running.loaded.kept_lists))
 
     async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
         """Reload, and return the status.

@@ -13,6 +13,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from keepalive_py.daemon.reload.kept_lists import NO_LISTS, KeptLists
 from keepalive_py.dataclasses import asdict, dataclass, replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
@@ -89,6 +90,10 @@ class Generations:
             return None
         return self.directory.load(_numbered(TEXTS, number), lambda saved: _parse_texts(saved, generation))
 
+    def kept_lists(self, number: int) -> KeptLists:
+        """Return the allow lists with which a generation ran, although its texts had lost them."""
+        return self.directory.load(_numbered(TEXTS, number), _parse_kept_lists) or NO_LISTS
+
     def add(
         self,
         capture: ConfigSnapshot,
@@ -97,18 +102,21 @@ class Generations:
         servers: int,
         origin: str = "files",
         keep: int = 0,
+        lists: KeptLists = NO_LISTS,
     ) -> Generation | None:
         """Save a new generation and return it, or return None if it cannot be written.
 
         If the configuration differs from the newest generation only in its registered servers, return that
         generation instead. The oldest generations are removed, except the one with the number `keep`.
+        `lists` are its `kept_lists`.
         """
         newest = self.newest()
-        if newest is not None and self.is_same(newest, capture):
+        if newest is not None and self.is_same(newest, capture) and self.kept_lists(newest.number) == lists:
             return newest
         number = max(self._numbers(), default=0) + 1
         made = Generation(number, applied_at, capture.digest, services, servers, tuple(capture.texts), origin)
-        if not self.directory.save(_numbered(TEXTS, number), capture.as_json()):
+        texts = capture.as_json() | ({"kept_lists": lists.as_json()} if lists.services else {})
+        if not self.directory.save(_numbered(TEXTS, number), texts):
             return None
         if not self.directory.save(_numbered(DESCRIPTION, number), made.as_json()):
             return None
@@ -153,6 +161,10 @@ class Generations:
 
 def _numbered(file: Format, number: int) -> Format:
     return file.named(file.name.replace("N", str(number)))
+
+
+def _parse_kept_lists(saved: Json) -> KeptLists:
+    return KeptLists.from_json(saved["kept_lists"]) if "kept_lists" in saved else NO_LISTS
 
 
 def _parse_texts(saved: Json, generation: Generation) -> ConfigSnapshot:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from keepalive_py.config.blocks.access_lists import ALLOW
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
@@ -49,17 +50,27 @@ def choose_at_start(
     - At an upgrade it also replaces files whose hold is recorded but no longer in force (`holds_in_force`).
 
     The generation is the newest one without a text on hold. If none can be loaded, the files run.
+    If the files run, their services keep the allow lists that an accident has taken away (`kept_lists`).
     """
     files = load(options, known=KnownBlocks())  # an empty cache of parsed blocks, filled for the next reload
     history = ConfigHistory(directory, options.config_history)
     history.read_holds(files.capture)
     recorded_holds = history.holds.on(files.capture)
     must_pass_reload = options.last_good or is_upgrade
-    if not recorded_holds and not must_pass_reload:
+    may_be_replaced = bool(recorded_holds) or must_pass_reload
+    if not may_be_replaced and not (files.config and files.config.virtual_servers):
         return files
 
     accepted = history.last_accepted(is_held=bool(recorded_holds))
-    if accepted is None or accepted.digest == files.capture.digest:
+    if accepted is None:
+        return files
+    kept_lists = history.generations.kept_lists(accepted.number)
+    as_written = files
+    files = files.keeping(kept_lists)
+    if accepted.digest == files.capture.digest:
+        return files
+    # Parsing the generation takes as long as parsing the files, so a start without allow lists is spared it.
+    if not (may_be_replaced or kept_lists.services or _has_allow_lists(history.generations, accepted.number)):
         return files
     fallback = load_generation(options, history.generations, accepted.number, files, why="", load=load)
     if fallback is None:
@@ -72,7 +83,13 @@ def choose_at_start(
         return replace(fallback, why=why)
     if is_upgrade and recorded_holds:
         return replace(fallback, why=recorded_holds[0].why)
-    return files
+    return as_written.keeping(as_written.lists_lost_since(fallback))
+
+
+def _has_allow_lists(generations: Generations, number: int) -> bool:
+    snapshot = generations.texts(number)
+    words = (ALLOW.encode(), b"waddr_group_name", b"whtlst_group_name")
+    return snapshot is not None and any(word in text for text in snapshot.texts.values() for word in words)
 
 
 def holds_in_force(options: Options, holds: Holds, running: LoadedConfig, files: LoadedConfig) -> list[Hold]:
@@ -110,7 +127,7 @@ def load_generation(
     snapshot = generations.texts(number)
     if snapshot is None:
         return None
-    loaded = load(options, snapshot)
+    loaded = load(options, snapshot).keeping(generations.kept_lists(number))
     if loaded.config is None:
         return None
     if "cluster" in loaded.config.extensions:
@@ -192,7 +209,7 @@ class ConfigHistory:
         servers = sum(len(vs.real_servers) for vs in services)
         with log.guard("the configuration history"):
             self.current = self.generations.add(
-                loaded.capture, applied_at, len(services), servers, loaded.origin, keep
+                loaded.capture, applied_at, len(services), servers, loaded.origin, keep, loaded.kept_lists
             )
 
     async def mark_failed(self, generation: Generation) -> None:

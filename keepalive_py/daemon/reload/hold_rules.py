@@ -61,7 +61,7 @@ class HoldRules:
         return allowed
 
     async def _is_unchanged_since_rollback(self, files: LoadedConfig) -> bool:
-        edit = await self._changed_files(files)
+        edit = await self.changed_files(files)
         return any(hold.state is State.ROLLED_BACK and hold.edit == edit for hold in self._hold_store.all)
 
     async def reasons_of_changed_holds(self, files: LoadedConfig) -> list[Reason]:
@@ -73,7 +73,7 @@ class HoldRules:
         """
         # A REFUSED edit was found damaged, and never ran.
         undone = [hold for hold in self._hold_store.all if hold.state is not State.REFUSED]
-        if not undone or not await self._changed_files(files):
+        if not undone or not await self.changed_files(files):
             return []
         # BLOCKING has no kind of reason for an edit that was undone because the kernel refused it.
         return [Reason(BLOCKING.get(hold.state, ReasonKind.FAILED_TRIAL), hold.summary) for hold in undone]
@@ -83,7 +83,7 @@ class HoldRules:
         running = self._running.loaded.capture
         return await asyncio.to_thread(self._hold_store.create, state, files.capture, running, why)
 
-    async def _changed_files(self, files: LoadedConfig) -> Edit:
+    async def changed_files(self, files: LoadedConfig) -> Edit:
         """Return the files that differ from the running configuration."""
         # The hold is never added. It is created only for its `edit`, so its state does not matter.
         hold = await self.new_hold(State.REFUSED, files, "")

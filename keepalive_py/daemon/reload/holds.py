@@ -62,7 +62,8 @@ CAUSES: Final = {
     State.ROLLED_BACK: Cause(
         "rolled_back",
         "is held by a rollback",
-        "correct the files and reload; `keepalive-ctl reload` with unchanged files applies the edit again",
+        "change each file on hold, if only by a comment in one that is right, and reload; "
+        "`keepalive-ctl reload` with unchanged files applies the edit again",
     ),
     State.REFUSED_BY_HOST: Cause("undone", "was undone by --rollback", "fix the cause, and reload"),
     State.REFUSED: Cause("damaged", "is damaged", "correct the files, and reload"),
@@ -134,6 +135,11 @@ class Holds:
         for state in CAUSES:
             holds += [hold for hold in narrowed if hold.state is state and hold.edit]
         return holds
+
+    def reverted(self, hold: Hold, capture: ConfigSnapshot) -> list[str]:
+        """Return the files of the hold's edit that have their earlier text again."""
+        changed = self.written(capture).lacking(hold.before)
+        return [path for path in hold.before if path not in changed]
 
     async def add(self, new: Hold) -> None:
         """Add a hold. It replaces an older hold with the same edit and the same state."""

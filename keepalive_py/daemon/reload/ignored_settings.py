@@ -16,6 +16,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.vrrp_trackers import tracked_name
+from keepalive_py.daemon.reload.kept_lists import KEPT_CODE, KEPT_REMEDY, KeptLists
 from keepalive_py.daemon.reload.loading import LEFT_OUT
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.diagnosis.config_checks import repaired_settings
@@ -53,6 +54,7 @@ class IgnoredSettings(Component):
             diagnostics += diagnostic.omitted or (diagnostic,)
         # `merged` joins the problems that differ only in location and evidence.
         self._problems = [*self._unsupported_keywords(config), *merged(_empty_blocks(config))]
+        self._problems += islice(_kept_lists(self._running.loaded.kept_lists), MAX_PROBLEMS)
         for kind, codes in KINDS.items():
             of_kind = (diagnostic for diagnostic in diagnostics if diagnostic.code in codes)
             self._problems += _problems(kind, of_kind)
@@ -80,11 +82,24 @@ class IgnoredSettings(Component):
                 )
 
 
+def _kept_lists(kept: KeptLists) -> Iterator[Problem]:
+    what = "the service keeps its last allow list, which the files have lost"
+    for service, last in kept.services.items():
+        yield Problem("access_list_kept", what, service, last.cause, KEPT_REMEDY, Severity.CRITICAL)
+
+
 def _empty_blocks(config: Config) -> Iterator[Problem]:
     """Yield a problem for each virtual server without real servers, and each VRRP instance without
     addresses.
     """
+    extensions = {block.where: block for block in config.unmatched_blocks if not block.has_main_keywords}
     for vs in config.empty_services:
+        if block := extensions.get(vs.where):
+            what = "a block of the side file matches no virtual server of the main file, so it is left out"
+            effect = "; its access list protects nothing" if block.has_access_list else ""
+            remedy = "correct its first line or its protocol, or remove the block"
+            yield Problem("empty_service", what, tracked_name(vs), _location(vs.where) + effect, remedy)
+            continue
         what = "a virtual server has no real servers, so it is not in the table"
         yield Problem("empty_service", what, tracked_name(vs), "", "add a real server, or remove the block")
     for instance in config.vrrp_instances.values():
@@ -102,11 +117,11 @@ def _empty_blocks(config: Config) -> Iterator[Problem]:
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
     """Tell whether a part of the file does not run as it is written, and no other problem says so.
 
-    Other problems cover the codes in KINDS, those in LEFT_OUT (such as a missing key file), and the mistakes
-    that change where packets go (`repaired_settings`).
+    Other problems cover the codes in KINDS, those in LEFT_OUT (such as a missing key file), kept allow
+    lists, and the mistakes that change where packets go (`repaired_settings`).
     """
     code = diagnostic.code
-    if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):
+    if code in LEFT_OUT or code == KEPT_CODE or any(code in codes for codes in KINDS.values()):
         return False
     return diagnostic.is_loss and not any(repaired_settings([diagnostic]))
 

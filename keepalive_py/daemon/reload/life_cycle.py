@@ -42,7 +42,7 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final
 
-from keepalive_py.config.reasons import Reason, ReasonKind
+from keepalive_py.config.reasons import LOADED_BY_WATCH, NOT_IN_EFFECT, Reason, ReasonKind
 from keepalive_py.control.reloads import (
     ChangeTrial,
     Effect,
@@ -60,6 +60,7 @@ from keepalive_py.daemon.reload.rejected import RejectedReload
 from keepalive_py.daemon.reload.reload_checks import (
     CONFIRM,
     END_HOLD,
+    END_ROLLBACK,
     Validation,
     is_damaged,
     new_warnings,
@@ -76,7 +77,16 @@ __all__ = ["LifeCycle"]
 
 INTERRUPTED: Final = "the daemon has ended during the trial"
 INTERNAL_ERROR: Final = "internal error, see the log"
-LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
+NOT_TRIED: Final = (
+    f"{LOADED_BY_WATCH}; the change still runs, and was not tried: "
+    "restore the files if it does harm, and start the daemon without --watch to use trials"
+)
+NO_CHANGE: Final = "the files were running before this trial, so it has tried no change"
+EARLIER_EDIT: Final = "--watch had applied an earlier edit, which this trial has not tried"
+KEEPS_HOLDS: Final = (
+    "correct the edit that was undone, and reload with keepalive-ctl; "
+    "`keepalive-ctl reload --confirm` would bring back whatever the files still have of that edit"
+)
 # The reasons that lie in the state of this host, and not in the text of the files.
 HOST_KINDS: Final = {ReasonKind.BLOCKER, ReasonKind.HOST_LOSS, ReasonKind.BEHAVES_DIFFERENTLY}
 # Stands for the configuration when it could not be read at all.
@@ -133,6 +143,7 @@ class LifeCycle:
         self._submitted = asyncio.Event()
         # The hold of the last failed trial. `--accept` needs its effects even after the hold has ended.
         self._last_failure: Hold | None = None
+        self._is_loaded_by_watch = False  # the last change of the running files came from `--watch`
 
     # ------------------------------------------------------------ start
 
@@ -158,9 +169,9 @@ class LifeCycle:
         options = self._reloader.options
         validation = validate_reload(options, running, files, self.hold_reasons(files), is_start=True)
         # A final refusal is one that no confirmation overrides.
-        suggests_confirmation = not validation.is_final and self.state is not State.FAILED
-        remedy = CONFIRM if suggests_confirmation else validation.remedy
-        return RejectedReload.create(files, Validation(running.why, remedy, reasons=validation.reasons))
+        remedy = validation.remedy or ("" if validation.is_final else CONFIRM)
+        refusal = Validation(running.why, remedy, reasons=validation.reasons)
+        return RejectedReload.create(files, self.with_held_edits(refusal, files))
 
     async def on_started(self) -> None:
         """Report and save the first configuration."""
@@ -193,6 +204,27 @@ class LifeCycle:
         holds = [hold for hold in self._hold_store.on(files.capture) if hold not in allowed]
         reasons = [Reason(BLOCKING[hold.state], hold.summary) for hold in holds if hold.state in BLOCKING]
         return list(dict.fromkeys(reasons))
+
+    def reverted_files(self, files: LoadedConfig) -> list[str]:
+        """Return the files in which a rolled-back edit has been taken back, while others still hold it.
+
+        The list is empty unless that is so for every rollback that holds these files.
+        """
+        holds = [hold for hold in self._hold_store.on(files.capture) if hold.state is State.ROLLED_BACK]
+        reverted = [self._hold_store.reverted(hold, files.capture) for hold in holds]
+        return sorted({path for paths in reverted for path in paths}) if all(reverted) else []
+
+    def with_held_edits(self, validation: Validation, files: LoadedConfig) -> Validation:
+        """If the refusal offers a confirmation, add which undone edits that would bring back."""
+        offers_confirmation = "--confirm" in validation.remedy or validation.pending is not None
+        if not offers_confirmation or validation.remedy.endswith((END_HOLD, KEEPS_HOLDS)):
+            return validation
+        holds = [hold for hold in self._hold_store.on(files.capture) if hold.state is not State.REFUSED]
+        if not holds:
+            return validation
+        paths = ", ".join(dict.fromkeys(path for hold in holds for path in hold.edit))
+        warning = f"a confirmation also brings back the edit of {paths} that was undone"
+        return replace(validation, remedy=f"{validation.remedy}; {warning}".removeprefix("; "))
 
     async def _hold_reasons_for(self, request: ReloadRequest, files: LoadedConfig) -> list[Reason]:
         allowed = await self._hold_rules.allowed_holds(request, files)
@@ -304,20 +336,40 @@ class LifeCycle:
                 log.log_diagnostics(() if validation.pending else loaded.errors)
                 await self._reloader.reread_files()  # tokens, certificates and logs
                 return await self._refuse(request, loaded, validation)
-            if request.trial_seconds is None:
+            # A rollout goes on, because a trial on the next node can still take the change back everywhere.
+            is_too_late = request.shared is None and await self._has_watch_loaded(loaded)
+            if request.trial_seconds is None or is_too_late:
                 if undone := await self._apply(request, loaded, validation):
                     return await self._refuse(request, loaded, undone)
                 await self._accept(request, loaded)
                 self._reloader.report_complete()
+                if request.trial_seconds is not None:
+                    log.event(f"The trial has failed: {NOT_TRIED}", is_error=True)
+                    return TrialResult(failure=NOT_TRIED)
                 return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
         return await self._run_trial(reload, request.trial_seconds, loaded, validation)
+
+    async def _has_watch_loaded(self, files: LoadedConfig) -> bool:
+        """Return whether these files run already, because `--watch` has applied them without a trial."""
+        return self._is_loaded_by_watch and not await self._hold_rules.changed_files(files)
 
     # ------------------------------------------------------------ validation
 
     async def _read_and_validate(self, reload: QueuedReload) -> tuple[LoadedConfig, Validation]:
         request = reload.request
+        loaded, validation = await self._validate(reload, self._reloader.read(request))
+        # A confirmation drops the kept allow lists, unless it answers a refusal for other reasons.
+        answers_refusal = reload.last_refusal is not None and bool(validation.reasons)
+        if request.is_confirmed and loaded.kept_lists.services and not answers_refusal:
+            return await self._validate(reload, self._reloader.load(request, keeps_lists=False))
+        return loaded, validation
+
+    async def _validate(
+        self, reload: QueuedReload, loading: Awaitable[LoadedConfig]
+    ) -> tuple[LoadedConfig, Validation]:
+        request = reload.request
         try:
-            loaded = await self._reloader.read(request)
+            loaded = await loading
             holds = await self._hold_reasons_for(request, loaded)
         except ProgramReplaced as error:
             return NOTHING_READ, Validation(str(error))
@@ -333,6 +385,9 @@ class LifeCycle:
             shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
                 validation = await validate(is_confirmed=True)
+        if request.keeps_holds and holds and not self.hold_reasons(loaded) and not validation.is_final:
+            # Each file has changed, so only `keeps_holds` stands in the way.
+            validation = replace(validation, remedy=KEEPS_HOLDS)
         return loaded, validation
 
     def _confirmed_reasons(self, reload: QueuedReload, holds: list[Reason]) -> tuple[Reason, ...] | None:
@@ -354,8 +409,14 @@ class LifeCycle:
     ) -> TrialResult:
         if not request.generation and loaded is not NOTHING_READ:
             await self.note_refusal(loaded, validation)
+            validation = self.with_held_edits(validation, loaded)
         self._record_refusal(loaded, validation)
-        return TrialResult(failure=f"reload refused: {validation.refusal}")
+        why = validation.refusal
+        if request.shared is not None and validation.pending is not None:
+            why = str(validation.pending)  # the cluster restores the file, which leaves nothing to confirm
+        elif request.shared is not None and validation.remedy == END_ROLLBACK:
+            why = f"{why}; {END_ROLLBACK}"
+        return TrialResult(failure=f"reload refused: {why}")
 
     def _record_refusal(self, loaded: LoadedConfig, validation: Validation) -> None:
         self.rejected = RejectedReload.create(loaded, validation)
@@ -375,6 +436,7 @@ class LifeCycle:
             log.event(f"Reload: accepted by the confirmation: {reason.text}")
         previous = self._running.loaded
         applied_at = self._reloader.applied_at
+        is_watched_edit = self._reloader.options.watch and bool(await self._hold_rules.changed_files(loaded))
         refused_step = await self._reloader.apply(loaded)
         if refused_step and self._may_undo(request, loaded):
             await self._reloader.roll_back(previous, applied_at)
@@ -382,6 +444,12 @@ class LifeCycle:
         await self._reloader.verify()
         self.rejected = None
         self.warnings = new_warnings(previous, loaded)
+        if refused_step:
+            self.warnings.insert(0, f"{NOT_IN_EFFECT}: the kernel has refused a step: {refused_step}")
+        elif self._reloader.verified is False:
+            self.warnings.insert(0, f"{NOT_IN_EFFECT}: the kernel's table is not as it was written")
+        if is_watched_edit and request.trial_seconds is None:
+            self._is_loaded_by_watch = request == ReloadRequest()  # the request of `--watch`
         return None
 
     def _may_undo(self, request: ReloadRequest, loaded: LoadedConfig) -> bool:
@@ -466,9 +534,12 @@ class LifeCycle:
         async with self._reloader.lock:
             await self._accept(request, files)
         log.info("The reload has passed its trial")
-        if self._reloader.options.watch and not edit:
-            return result._replace(unverified=(LOADED_BY_WATCH, *result.unverified))
-        return result
+        if self._is_loaded_by_watch:
+            note = EARLIER_EDIT if edit else LOADED_BY_WATCH
+            self._is_loaded_by_watch = not edit
+        else:
+            note = "" if edit or request.shared is not None else NO_CHANGE
+        return result._replace(unverified=(note, *result.unverified)) if note else result
 
     async def _begin_trial(self, request: ReloadRequest) -> ChangeTrial:
         """Create the trial, and let it record the state before the change.
@@ -526,7 +597,7 @@ class LifeCycle:
 
     def _is_reverted(self, hold: Hold, files: LoadedConfig) -> bool:
         """Return whether each file of the edit has its earlier text again."""
-        return bool(hold.before) and not self._hold_store.written(files.capture).lacking(hold.before)
+        return bool(hold.before) and self._hold_store.reverted(hold, files.capture) == list(hold.before)
 
     async def _roll_back(self, files: LoadedConfig, failed: Hold, rollback_target: LoadedConfig) -> None:
         """Roll a failed trial back, and put its edit on hold."""

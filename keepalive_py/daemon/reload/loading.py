@@ -56,6 +56,7 @@ from keepalive_py.daemon.reload.host_lookups import (
     script_references,
     with_sender,
 )
+from keepalive_py.daemon.reload.kept_lists import NO_LISTS, KeptLists, last_lists
 from keepalive_py.daemon.reload.only_checks import only_checks
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.notify.script_check import ScriptChecker
@@ -118,6 +119,7 @@ class LoadedConfig:
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
     why: str = ""  # why another configuration than the files runs
 
+    kept_lists: KeptLists = NO_LISTS  # the allow lists that `config` has although the texts have lost them
     lacks_main_file: bool = False  # the main file is missing, or the template, or its values
     lacks_interface: bool = False  # an interface of VRRP is missing
     known: KnownBlocks | None = None  # a cache of parsed virtual servers, for the next reading
@@ -165,6 +167,33 @@ class LoadedConfig:
     def exit_status_at_start(self) -> int:
         """The exit status if the configuration cannot run: 6 if a file is missing, else 2."""
         return EXIT_CONFIG if self.files and not self.lacks_a_file else EXIT_NO_CONFIG
+
+    def lists_lost_since(self, before: LoadedConfig) -> KeptLists:
+        """Return the allow lists that were in force with `before`, and that an accident has taken away."""
+        if self.config is None or before.config is None:
+            return NO_LISTS
+        last = last_lists(before.config, before.capture, before.kept_lists, self.config)
+        return last.lost_in(self.config, self.capture)
+
+    def keeping(self, lists: KeptLists) -> LoadedConfig:
+        """Return this configuration with those of the lists that its texts still lack by accident."""
+        if self.config is None:
+            return self
+        lists = lists.lost_in(self.config, self.capture)
+        if not lists.services:
+            return self
+        unvetted = self.unvetted
+        if unvetted is not None and unvetted.config is not None:
+            diagnostics = lists.reworded(unvetted.diagnostics, unvetted.config)
+            config = lists.added_to(unvetted.config)
+            unvetted = dataclasses.replace(unvetted, config=config, diagnostics=diagnostics)
+        return dataclasses.replace(
+            self,
+            config=lists.added_to(self.config),
+            diagnostics=lists.reworded(self.diagnostics, self.config),
+            unvetted=unvetted,
+            kept_lists=lists,
+        )
 
 
 class StallReportingSource:
@@ -408,7 +437,9 @@ def without_disabled_parts(loaded: Loaded, options: Options) -> Loaded:
         )
         loaded = dataclasses.replace(loaded, diagnostics=diagnostics)
     if loaded.config is not None and not options.serve_checkers:
-        nothing = dataclasses.replace(loaded.config, virtual_servers=(), empty_services=())
+        nothing = dataclasses.replace(
+            loaded.config, virtual_servers=(), empty_services=(), unmatched_blocks=()
+        )
         loaded = dataclasses.replace(loaded, config=nothing)
     if loaded.config is not None and not options.run_vrrp:
         loaded = dataclasses.replace(loaded, config=without_vrrp(loaded.config))
@@ -458,7 +489,16 @@ def vet_again(before: LoadedConfig) -> LoadedConfig:
     """Return the same configuration with the scripts and keys that can be used now."""
     assert before.unvetted is not None
     after = vet_on_host(before.unvetted, before.refused_scripts, before.config)
-    unchanged_fields = ("files", "watched", "begun", "capture", "generation", "instead_of", "why")
+    unchanged_fields = (
+        "files",
+        "watched",
+        "begun",
+        "capture",
+        "generation",
+        "instead_of",
+        "why",
+        "kept_lists",
+    )
     return dataclasses.replace(after, **{name: getattr(before, name) for name in unchanged_fields})
 
 

@@ -40,6 +40,8 @@ def only_checks(config: Config) -> Config:
         # Without `init_value`, a tracked file is only read, and never created or overwritten.
         track_files={name: replace(file, init_value=None) for name, file in config.track_files.items()},
         empty_services=config.empty_services,
+        extended_services=config.extended_services,
+        unmatched_blocks=config.unmatched_blocks,
         files=config.files,
     )
     kept = map_checks(kept, sent_directly)

@@ -5,7 +5,8 @@
 
 - What is written must take effect as written. A setting that would not is called a loss.
 - A removed block is taken as intended, but a missing or truncated file as an accident.
-- A missing line must not change the protocol, method or access of a running service (`absences`).
+- A missing line must not change the protocol or method of a running service (`absences`).
+- A service must not lose an allow list (`kept_lists`) or an extension (`unmatched_blocks`) by accident.
 - A refusal lists every reason, and a confirmation accepts only the reasons that were listed.
 
 A `LoadedConfig` is the result of reading the files: the `config`, the parser's `diagnostics`, and the texts
@@ -28,15 +29,22 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
-from keepalive_py.config.damage import has_new_damage, has_new_unreadable_file, loses_access_list
+from keepalive_py.config.damage import (
+    has_new_damage,
+    has_new_unreadable_file,
+    ignores_access_keyword,
+    loses_access_list,
+)
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
-from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import FINAL_KINDS, Reason, ReasonKind, reasons_of
+from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.unmatched_blocks import lost_extensions
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.absences import changes_by_absence
+from keepalive_py.daemon.reload.kept_lists import KEPT_REMEDY
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass, replace
@@ -46,9 +54,17 @@ __all__ = ["PendingReload", "Validation", "is_damaged", "new_warnings", "start_b
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
+CONFIRM_WITHOUT_LIST: Final = (
+    "correct that and reload; `keepalive-ctl reload --confirm` would run the service without its access list"
+)
 END_HOLD: Final = (
     "the files still have the edit: correct it, and try it again; "
-    "`keepalive-ctl reload --confirm` applies it without a trial"
+    "`keepalive-ctl reload --confirm` would bring back the edit that has failed, without a trial"
+)
+# It offers no confirmation, which would bring back the very edit that the operator has rolled back.
+END_ROLLBACK: Final = (
+    "the files on hold still have the edit that was rolled back: change each of them, and reload; "
+    "if one is right as it is, a new comment in it is enough"
 )
 MAX_IN_REFUSAL: Final = 10  # reasons in its one line; `Validation.reasons` has all
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
@@ -162,7 +178,7 @@ def validate_reload(
     if is_generation:
         return replace(validation, remedy="fix the cause, or choose another generation")
     outages = [reason.text for reason in caller_reasons if reason.kind is ReasonKind.OUTAGE]
-    remedy = _remedy(validation.kinds, outages)
+    remedy = _remedy(validation.kinds, outages, _lacks_access_list(running, new))
     if is_confirmed:
         remedy = f"the last refusal did not show all of this: {remedy}"
     return Validation(_with_error_count(validation, _new_errors(running, new)), remedy, reasons=reasons)
@@ -203,15 +219,24 @@ def _reload_only_reasons(running: LoadedConfig, new: LoadedConfig) -> Iterator[R
         yield Reason(ReasonKind.FAILED_TEST, text, digest=new.capture.digest)
 
 
-def _remedy(kinds: set[ReasonKind], outages: Sequence[str]) -> str:
+def _lacks_access_list(running: LoadedConfig, new: LoadedConfig) -> bool:
+    """Return whether `new` would run a service without an access list that it has, or is meant to have."""
+    assert running.config is not None
+    assert new.config is not None
+    losses = new_losses(running.diagnostics, new.diagnostics)
+    return loses_access_list(running.config, new.config) or any(map(ignores_access_keyword, losses))
+
+
+def _remedy(kinds: set[ReasonKind], outages: Sequence[str], lacks_access_list: bool) -> str:
+    if ReasonKind.ROLLBACK in kinds:
+        return END_ROLLBACK
     if outages:
         more = f" and {len(outages) - MAX_IN_REFUSAL} more" if len(outages) > MAX_IN_REFUSAL else ""
         names = ", ".join(outages[:MAX_IN_REFUSAL]) + more
         return f"correct that and reload; a confirmation would close {names} to all clients"
-    if kinds == {ReasonKind.ROLLBACK}:
-        return "correct those files, or return to them with `keepalive-ctl reload --confirm`"
-    has_only_holds = kinds <= {ReasonKind.FAILED_TRIAL, ReasonKind.ROLLBACK}
-    return END_HOLD if has_only_holds else CONFIRM
+    if kinds == {ReasonKind.FAILED_TRIAL}:
+        return END_HOLD
+    return CONFIRM_WITHOUT_LIST if lacks_access_list else CONFIRM
 
 
 def _in_one_line(reasons: Sequence[Reason]) -> str:
@@ -233,7 +258,7 @@ def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> 
     return (
         has_new_damage(running.diagnostics, files.diagnostics, files.capture.texts)
         or has_new_unreadable_file(running.capture.problems, files.capture.problems)
-        or loses_access_list(running.config, files.config)
+        or loses_access_list(running.config, files.config, running.kept_lists.services)
         or removal_limit_exceeded(options, running, files) is not None
     )
 
@@ -242,6 +267,7 @@ def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
     """Return a line for each diagnostic and note that the running configuration does not have.
 
     The notes of `config.missing_rule`, which ask for a `rule`, are included at every reload until it is set.
+    So are the kept allow lists.
     """
     running = running or LoadedConfig(None, ())
     diagnostics = new_diagnostics(running.diagnostics, new.diagnostics)
@@ -252,7 +278,8 @@ def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
     ]
     known = set(running.remarks)
     notes = [note for note in new.remarks if note not in known]
-    return [*map(_with_hint, shown), *notes, *rule_notes(new.config)]
+    kept = [f"{line}: {KEPT_REMEDY}" for line in new.kept_lists.lines()]
+    return [*kept, *map(_with_hint, shown), *notes, *rule_notes(new.config)]
 
 
 def start_blocker(options: Options, loaded: LoadedConfig) -> str:
@@ -291,20 +318,36 @@ def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]
     assert new.config is not None
     losses = new_losses(running.diagnostics, new.diagnostics)
     yield from _new_errors(running, new)
-    lost_file = ""  # a file that has vanished; it may have held the allow list of a service
     for path, text in running.capture.texts.items():
         new_text = new.capture.texts.get(path, text)  # a file that is no longer read counts as unchanged
         is_emptied = not new_text.strip() and _has_settings(text)
         if is_emptied:
             yield f"{path} is empty (if that is intended, put a comment into the file)"
-        if new.capture.problems.get(path) is SourceProblem.MISSING:
-            lost_file = path
     yield from map(_with_hint, losses)
     disabled = set(running.disabled)
     yield from (f"a check would be lost: {note}" for note in new.disabled if note not in disabled)
     yield from _missing_on_host(running, new)
-    for where, change in changes_by_absence(running.config, new.config, new.capture.texts, lost_file):
+    for where, change in changes_by_absence(running.config, new.config, new.capture.texts):
         yield _with_location(where, change)
+    yield from _opened_services(running, new)
+    for block in lost_extensions(running.config, new.config):
+        lost = "its access list and other settings" if block.has_access_list else "its settings"
+        what = f"{block.title} matches no virtual server of the main file, so no service would get {lost}"
+        yield _with_location(block.where, f"{what}: give both files the same first line, or remove the block")
+
+
+def _opened_services(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+    """Yield the services that would admit all clients, because the file that attached their list is gone.
+
+    An empty or missing list has a diagnostic of its own.
+    """
+    assert new.config is not None
+    lost = new.lists_lost_since(running).services
+    if lost:
+        guarded = {service_name(vs) for vs in new.config.virtual_servers if vs.allow_list}
+        for service, last in lost.items():
+            if service not in guarded:
+                yield f"{last.cause}, so {service} would admit all clients"
 
 
 def _missing_on_host(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:

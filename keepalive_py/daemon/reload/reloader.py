@@ -157,17 +157,20 @@ class Reloader:
             self._outputs.write_diagnostics(path, loaded)
         return loaded
 
-    async def load(self, request: ReloadRequest) -> LoadedConfig:
+    async def load(self, request: ReloadRequest, *, keeps_lists: bool = True) -> LoadedConfig:
         """Load the next configuration in a thread, so that probes go on. Raises DiskStalled.
 
         `loading_config` tunes thread switching and garbage collection for that. If no configuration
-        results, `config` of the result is None.
+        results, `config` of the result is None. With `keeps_lists`, a service that keeps its last allow list
+        goes on keeping it while the files lack it.
         """
         # `reload_file` is a path, "" for the default path, or None for no flag file.
         configured = self.running.config.global_defs.reload_file
         flag_file = self._flag_file if configured == "" else configured
         with self._outputs.flag_file(flag_file), loading_config():
-            return await disk.run_reader(lambda: self.with_offered_pools(self._load_texts(request)))
+            return await disk.run_reader(
+                lambda: self.with_offered_pools(self._load_texts(request, keeps_lists))
+            )
 
     def with_offered_pools(self, loaded: LoadedConfig) -> LoadedConfig:
         """Return the configuration with the latest servers from `offer_pools`, which may be newer than the
@@ -184,9 +187,11 @@ class Reloader:
         except disk.DiskStalled:
             return loaded  # going back matters more than today's registered servers
 
-    def _load_texts(self, request: ReloadRequest) -> LoadedConfig:
+    def _load_texts(self, request: ReloadRequest, keeps_lists: bool) -> LoadedConfig:
         # `known` caches the parsed virtual servers, so that unchanged ones are not parsed again.
         files = self.load_config(self.options, known=self.running.loaded.known or KnownBlocks())
+        if keeps_lists:
+            files = files.keeping(self.running.loaded.kept_lists)
         if request.generation:
             return self._load_generation(request.generation, files)
         if request.shared is not None:

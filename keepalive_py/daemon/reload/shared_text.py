@@ -174,7 +174,8 @@ class SharedText:
             text = encode_text(result.text)
             snapshot = replace(snapshot, texts={**snapshot.texts, snapshot.main: text}, inputs=result.inputs)
         # `known` is only a cache of parsed virtual servers.
-        return self._load(options, snapshot, self._running.known or KnownBlocks())
+        loaded = self._load(options, snapshot, self._running.known or KnownBlocks())
+        return loaded.keeping(self._running.kept_lists)
 
     def _running_plus_new_files(
         self, on_disk: ConfigSnapshot, shared_paths: Collection[str]

@@ -249,6 +249,16 @@ def test_a_script_that_appears_is_noticed(daemon: Kept, tmp_path: Path) -> None:
     daemon.says("Reload complete")
 
 
+def test_a_trial_fails_if_the_watch_has_applied_the_change(daemon):
+    daemon.begin("--watch")
+    assert daemon.ctl("reload", "--trial", "0")[0] == 0
+    daemon.config.write_text(THREE + service(4))
+    until(lambda: daemon.status()["generation"] == 2, "the edit is applied")
+    assert daemon.ctl("reload", "--trial", "0")[0] == 1
+    status, text = daemon.ctl("reload", "--trial", "0", "--json")
+    assert (status, json.loads(text)["trial"]["state"]) == (1, "failed")
+
+
 def test_all_commands_give_one_verdict(daemon, tmp_path):
     daemon.begin()
     new, alone = tmp_path / "new", ("--no-daemon", "-f", str(daemon.config), "--max-removals=40")

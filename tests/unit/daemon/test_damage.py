@@ -76,6 +76,12 @@ DAMAGED = {
     "a misspelt attachment of a new list": {
         "conf.d/blog.conf": BLOG.replace("TCP", "TCP\nwadr_group_name office")
     },
+    "a list's own keyword in place of its attachment": {
+        "conf.d/blog.conf": BLOG.replace("TCP", "TCP\nallow_address_group office")
+    },
+    "an attachment inside a server": {
+        "conf.d/blog.conf": BLOG.replace("3 80 {", "3 80 {\nwaddr_group_name office")
+    },
     "an emptied deny list beside a typo": {"lists.conf": LISTS.replace("10.7.0.9", ""), **TYPO},
 }
 NOT_DAMAGED = {

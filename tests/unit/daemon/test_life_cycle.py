@@ -7,11 +7,12 @@ from unittest import mock
 import pytest
 from until import until
 
-from keepalive_py.config.reasons import Reason, ReasonKind
+from keepalive_py.config.reasons import LOADED_BY_WATCH, NOT_IN_EFFECT, Reason, ReasonKind
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.reloads import ReloadRequest, SharedFile, TrialResult, VersionOrigin
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.daemon.reload.life_cycle import EARLIER_EDIT, NO_CHANGE
 from keepalive_py.daemon.trial.trial import NodeTrial
 from keepalive_py.dataclasses import replace
 from keepalive_py.problem import Severity
@@ -429,10 +430,86 @@ async def test_the_reload_of_a_reverted_edit_ends_its_trial(node):
     assert (await trial)["trial"]["state"] == "failed"
 
 
-async def test_a_trial_says_that_the_watch_has_loaded_the_edit_before_it(node):
+@pytest.fixture
+async def watched(node):
+    """`--watch` has applied an edit of the blog's file. Its request is that of a signal."""
     reloader = node.runtime.reloader
     reloader.options = replace(reloader.options, watch=True)
-    assert "--watch" in (await node.try_files(TrialResult()))["trial"]["unverified"][0]
+    trial = (await node.try_files(TrialResult()))["trial"]
+    assert (trial["state"], trial["unverified"]) == ("passed", [NO_CHANGE])
+    node.edit("blog", 2)
+    await node.signal()
+    return node
+
+
+async def test_each_trial_of_an_edit_that_the_watch_has_applied_fails(watched):
+    for _ in range(2):
+        status = await watched.requests.try_files(1, confirm=False)
+        assert status["trial"]["state"] == "failed"
+        assert "--watch" in status["trial"]["failure"]
+        assert (status["holds"], watched.running()) == ([], [2, 1])
+        await watched.signal()
+
+
+async def test_a_trial_that_comes_before_the_watch_counts(watched):
+    watched.edit("shop", 2)
+    trial = (await watched.try_files(TrialResult()))["trial"]
+    assert (trial["state"], trial["unverified"]) == ("passed", [EARLIER_EDIT])
+    await watched.signal()
+    assert (await watched.try_files(TrialResult()))["trial"]["state"] == "passed"
+
+
+async def test_a_rollout_goes_on_to_a_node_that_can_try_what_the_watch_has_applied(watched):
+    path = watched.directory / "team-blog.conf"
+    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
+    watched.verdicts.put_nowait(TrialResult())
+    result = await watched.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
+    assert result == TrialResult(unverified=(LOADED_BY_WATCH,))
+
+
+async def test_the_hint_of_a_rollback_releases_a_file_that_is_right(node):
+    node.runtime.history.generations.kept = 10
+    node.edit("blog", 2)
+    node.edit("shop", 2)
+    await node.reload()
+    await node.requests.rollback(1)
+    for mistake in ("", "wrong\n"):
+        node.edit("shop", 3, mistake)
+        remedy = (await node.requests.apply(confirm=False))["refused"]["remedy"]
+        assert "a new comment" in remedy
+        assert "--confirm" not in remedy
+    assert (await node.requests.preview())["reverted_files"] == []
+    node.edit("shop", 1)
+    assert (await node.requests.preview())["reverted_files"] == [str(node.directory / "team-shop.conf")]
+    node.edit("blog", 2, "# right\n")
+    assert (await node.signal(), node.running()) == ("", [2, 1])
+
+
+async def test_a_start_under_a_rollback_offers_no_confirmation(rolled_back):
+    rolled_back.runtime.running.replace(load_at_start(rolled_back.runtime.options))
+    await rolled_back.runtime.life_cycle.recall()
+    await rolled_back.signal()
+    assert not any("--confirm" in problem.remedy for problem in rolled_back.runtime.components.problems())
+
+
+async def test_a_hint_for_a_typo_says_which_held_edit_a_confirmation_brings_back(rolled_back):
+    rolled_back.edit("shop", 3, "wrong\n")
+    remedy = (await rolled_back.requests.preview())["remedy"]
+    assert "--confirm" in remedy
+    assert f"brings back the edit of {rolled_back.directory}/team-blog.conf" in remedy
+
+
+async def test_a_program_is_told_what_its_confirmation_brings_back(rolled_back):
+    rolled_back.edit("blog", 2, "# an edit by the program\n")
+    remedy = (await rolled_back.requests.apply(confirm=False, keep_holds=True))["refused"]["remedy"]
+    assert "--confirm` would bring back" in remedy
+    assert (await rolled_back.reload(confirm=True), rolled_back.running()) == ("accepted", [2, 1])
+
+
+async def test_a_reload_says_that_the_kernel_has_refused_a_step(node, monkeypatch):
+    monkeypatch.setattr(node.runtime.reloader, "apply", mock.AsyncMock(return_value="add 10.0.0.1:80: EPERM"))
+    status = await node.requests.apply(confirm=False)
+    assert status["warnings"] == [f"{NOT_IN_EFFECT}: the kernel has refused a step: add 10.0.0.1:80: EPERM"]
 
 
 @pytest.mark.parametrize("origin", VersionOrigin)

@@ -111,8 +111,11 @@ async def test_the_values_fit_the_bundled_template(mock_daemon):
     await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 1, "10.0.0.12:80": 2})
 
 
-@pytest.mark.skipif(not shutil.which("git"), reason="lacking: git")
-async def test_git_deploys_a_good_commit_and_takes_back_a_bad_one(live_daemon, tmp_path):
+@pytest.fixture
+def git(tmp_path):
+    """A repository, the place for its clone, and the functions that commit files and run commands."""
+    if not shutil.which("git"):
+        pytest.skip("lacking: git")
     origin, clone, control = tmp_path / "origin", tmp_path / "clone", str(tmp_path / "control")
     environment = {
         "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
@@ -123,18 +126,67 @@ async def test_git_deploys_a_good_commit_and_takes_back_a_bad_one(live_daemon, t
     def run(*command):
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
 
-    def commit(line):
-        (origin / "keepalived.conf").write_text(SERVICE % line)
-        for words in (("add", "."), ("-c", "user.name=test", "-c", "user.email=", "commit", "-m", line)):
+    def commit(files):
+        for name, text in files.items():
+            (origin / name).write_text(text)
+        for words in (("add", "."), ("-c", "user.name=test", "-c", "user.email=", "commit", "-m", "edit")):
             run("git", "-C", origin, *words).check_returncode()
 
     run("git", "init", origin).check_returncode()
-    commit("weight 1")
+    return origin, clone, control, commit, run
+
+
+async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_daemon, git):
+    origin, clone, control, commit, run = git
+
+    def shop(line):
+        return {"shop.conf": SERVICE % line}
+
+    def blog(line):
+        return {"blog.conf": SERVICE.replace("192.0.2.10", "192.0.2.11") % line}
+
+    async def status_of(*command):
+        return (await asyncio.to_thread(run, *command)).returncode
+
+    async def expect(shop_weight, blog_weight):
+        await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": shop_weight})
+        await lb.expect_service("TCP 192.0.2.11:80", {"10.0.0.11:80": blog_weight})
+
+    commit(
+        {"keepalived.conf": "include shop.conf\ninclude blog.conf\n", **shop("weight 1"), **blog("weight 1")}
+    )
+    run("git", "clone", origin, clone).check_returncode()
+    options = Options(control=control, state_directory=str(clone.with_name("state")))
+    lb = await live_daemon(clone / "keepalived.conf", options=options)
+    commit(shop("weight 9") | blog("weight 2"))
+    assert await status_of(DEPLOY, clone) == 0
+    assert await status_of("keepalive-ctl", "config", "rollback", "1") == 0
+
+    commit(blog("weight 3"))  # leaves the shop as it was rolled back
+    done = await asyncio.to_thread(run, DEPLOY, clone)
+    assert (done.returncode, "a new comment" in done.stderr) == (1, True), done
+    await expect(1, 1)
+
+    commit(shop("wieght 1"))  # a confirmation would meet the bad commit, to which the clone returns
+    done = await asyncio.to_thread(run, DEPLOY, clone)
+    status = await asyncio.to_thread(run, "keepalive-ctl", "status")
+    assert done.returncode == 1, done
+    assert "--confirm" not in done.stdout + done.stderr + status.stdout
+    await expect(1, 1)
+
+    commit(shop("weight 1") | blog("weight 2"))
+    assert await status_of(DEPLOY, clone) == 0
+    await expect(1, 2)
+
+
+async def test_git_deploys_a_good_commit_and_takes_back_a_bad_one(live_daemon, git):
+    origin, clone, control, commit, run = git
+    commit({"keepalived.conf": SERVICE % "weight 1"})
     run("git", "clone", origin, clone).check_returncode()
     lb = await live_daemon(clone / "keepalived.conf", options=Options(control=control))
 
     for line, status in (("weight 2", 0), ("wieght 3", 1)):
-        commit(line)
+        commit({"keepalived.conf": SERVICE % line})
         done = await asyncio.to_thread(run, DEPLOY, clone)
 
         assert done.returncode == status, done

@@ -25,6 +25,7 @@ from keepalive_py.cli.client import Client, NotAnswered, asking, control_argumen
 from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.cli.output import write_document
 from keepalive_py.cli.terminal import pluralize
+from keepalive_py.config.reasons import NOT_IN_EFFECT
 from keepalive_py.config.redact import redact
 from keepalive_py.dataclasses import asdict
 from keepalive_py.system.atomic_write import open_for_writing
@@ -88,6 +89,8 @@ def status_lines(config: Json) -> Iterator[str]:
         yield f"           differs from the files: {config['instead_of_files']}"
     if config.get("state") == "on_trial":
         yield "           it is on trial, and other reloads wait"
+    for line in config.get("kept_lists", ()):
+        yield f"           differs from the files: {line}"
     if config["refused"]:
         yield from refusal_lines(config)
     else:
@@ -118,8 +121,10 @@ def hold_lines(config: Json) -> Iterator[str]:
     causes = {}
     for hold in config.get("holds", ()):
         causes[", ".join(hold["files"])] = hold["cause"].replace("_", " ")
+    is_saved = config["generation"] is not None
+    restart = "does not run the files" if is_saved else "may run the files, because no generation is saved"
     for files, cause in causes.items():
-        yield f"on hold    {files} ({cause}): a restart does not run the files"
+        yield f"on hold    {files} ({cause}): a restart {restart}"
 
 
 def reason_lines(summary: str, reasons: Sequence[str]) -> list[str]:
@@ -152,7 +157,9 @@ def print_preview(preview: Json, args: argparse.Namespace, refusals: TextIO | No
             print(line)
         print_warnings(preview)
         for failure in preview.get("failed_trials", ()):
-            print(f"warning: a reload without --trial or --confirm would be refused: {failure}")
+            print(f"warning: a reload would be refused, or bring back an edit that is on hold: {failure}")
+        for path in preview.get("reverted_files", ()):  # examples/git/deploy looks for this line
+            print(f"reverted: {path} is as it was before the edit that was rolled back")
         if preview["refused"] or preview["pending_confirmation"]:
             reasons = "\n  ".join(reason_lines(preview["refused"] or "", preview.get("reasons", ())))
             effect = f"be refused: {reasons}" if preview["refused"] else "wait for confirmation"
@@ -271,6 +278,10 @@ def rollback(client: Client, args: argparse.Namespace) -> int:
     """Return 1 unless that generation runs now."""
     config = wait_finished(client, client.post("/v1/config/rollback", generation=args.generation))
     print_status(config, args)
+    if not args.json and not config["refused"]:
+        for line in config.get("warnings", ()):
+            if line.startswith(NOT_IN_EFFECT):
+                print(f"warning: {line}")
     return 0 if config.get("finished", True) and not config["refused"] else EXIT_REFUSED
 
 

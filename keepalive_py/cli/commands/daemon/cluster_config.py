@@ -30,6 +30,7 @@ from keepalive_py.cli.commands.daemon.version_preview import ask_before_removals
 from keepalive_py.cli.output import write_document
 from keepalive_py.cli.terminal import wrap_message
 from keepalive_py.cluster.decisions.turns import Version, digest_of, must_go_back
+from keepalive_py.config.reasons import LOADED_BY_WATCH
 from keepalive_py.config.redact import redact
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
@@ -126,7 +127,11 @@ def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
     try:
         if missing := client.get("/v1/cluster").get("missing_nodes"):
             print(f"warning: missing, and unchanged until they return: {', '.join(missing)}", file=sys.stderr)
-        return 0 if args.no_wait else wait_for_rollout(client, version, quiet=args.json)
+        if not args.no_wait:
+            return wait_for_rollout(client, version, quiet=args.json)
+        note = "not verified: no node is known to run it yet; see `keepalive-ctl cluster status`"
+        print(note, file=sys.stderr if args.json else None)
+        return 0
     except KeyboardInterrupt:
         fail("the rollout goes on; `keepalive-ctl cluster config undo` stops it")
         raise
@@ -142,7 +147,8 @@ def wait_for_rollout(client: Client, version: Json, *, quiet: bool) -> int:
 
     1. A newer version has replaced this one, as the automatic rollback after a failure does.
     2. The version has failed, and no automatic rollback is to come.
-    3. The version is complete, and all nodes run it. This is the only success.
+    3. The version is complete, and all nodes run it. This is the only success, unless `--watch` has left
+       no node that could try it.
     4. The rollout has been stalled for MAX_STALL_TIME.
 
     A rollout is in *normal progress* while etcd is reachable and the version is neither complete nor failed.
@@ -180,6 +186,11 @@ def wait_for_rollout(client: Client, version: Json, *, quiet: bool) -> int:
 
         # 3. Done.
         if newest["is_complete"] and updated and updated == nodes.keys():
+            if all(map(has_loaded_by_watch, nodes.values())):
+                return fail(
+                    f"version {version['number']} runs, but no node has tried it, because --watch had "
+                    "applied the change already: if it does harm, restore the file and publish that"
+                )
             return 0
 
         # 4. Stalled. `error` is "" while etcd is reachable. The whole reply is empty if the node has no
@@ -200,6 +211,10 @@ def sharing_nodes(status: Json) -> dict[str, Json]:
     """Return the nodes that use the shared file, by name."""
     nodes = status.get("nodes", {})
     return {name: node for name, node in nodes.items() if node.get("version_running") is not None}
+
+
+def has_loaded_by_watch(node: Json) -> bool:
+    return any(LOADED_BY_WATCH in remark for remark in node.get("version_remarks", ()))
 
 
 def print_updated_node(name: str, node: Json) -> None:

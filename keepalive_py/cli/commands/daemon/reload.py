@@ -38,7 +38,10 @@ NO_TRIAL_RESULT: Final[dict[str, Any]] = {
 def arguments(parser: argparse.ArgumentParser) -> None:
     common_arguments(parser)
     parser.add_argument(
-        "--confirm", action="store_true", help="accept the reasons that the last refusal has shown"
+        "--confirm",
+        action="store_true",
+        help="after a refused reload, accept the reasons that it has shown; otherwise accept any file that "
+        "the daemon could start with, even with a typo, a lost allow list or an edit that was rolled back",
     )
     parser.add_argument(
         "--keep-rollback", action="store_true", help="fail while a rollback holds the files; for scripts"
@@ -61,7 +64,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         parser,
         "keepalive-ctl reload --preview",
         "keepalive-ctl reload --trial",
-        "keepalive-ctl reload --confirm",
+        "keepalive-ctl reload --keep-rollback",
     )
 
 

@@ -39,6 +39,10 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     control_argument(parser)
     json_argument(parser)
     watch_argument(parser)
+    parser.epilog = (
+        "The exit status is 0 whenever the daemon answers, even if it has critical problems. In scripts, use "
+        "`keepalive-ctl doctor`, or `keepalive-ctl config status` to learn whether the files run."
+    )
 
 
 def run(client: Client, args: argparse.Namespace) -> int:
