@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.health.decision import State, state_and_weight, tier_of
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Key, Override, Overrides
 from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.plan.desired import place_in, slots
 
-__all__ = ["idle_servers", "remaining_overrides"]
+__all__ = ["idle_servers", "is_in_table", "remaining_overrides"]
 
 Servers = Sequence[tuple[ServiceState, ServerState]]
 
@@ -49,3 +51,21 @@ def idle_servers(servers: Servers) -> list[dict[str, str]]:
             word = "at weight 0" if state is State.UP else state.value
             idle.append({"service": vs_name(service.vs), "server": str(server.rs.endpoint), "state": word})
     return idle
+
+
+def is_in_table(balancer: LoadBalancer, servers: Servers) -> bool:
+    """Tell whether the table that was written last gives these servers clients exactly if it should."""
+    writer = balancer.writer
+    if writer.error or not writer.refused:  # without a refusal, the table is as desired
+        return not writer.error
+    for service, server in servers:
+        _, weight = state_and_weight(service, server, tier_of(service))
+        for slot in slots(service.vs, balancer.running.config, balancer.desired.fwmarks):
+            endpoint = place_in(slot, server.rs.endpoint, server.rs.forwarding)
+            if endpoint is None:  # the server has another address family
+                continue
+            entry = writer.mirror.present.get(slot.service.key)
+            destination = entry.destinations.get(endpoint) if entry else None
+            if bool(weight) != bool(destination and destination.weight):
+                return False
+    return True

@@ -21,7 +21,6 @@ is *locked* for a team if an operator has taken the server out with it: by a dra
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
@@ -32,7 +31,7 @@ from keepalive_py.control.ending_command import ending_command
 from keepalive_py.control.http.errors import ApiError, bad_request, out_of_scope
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.overrides.listing import OverrideListing
-from keepalive_py.daemon.overrides.outcome import idle_servers, remaining_overrides
+from keepalive_py.daemon.overrides.outcome import idle_servers, is_in_table, remaining_overrides
 from keepalive_py.daemon.overrides.refusals import abbreviate, no_such_reason, too_many_overrides
 from keepalive_py.daemon.overrides.targets import Targets
 from keepalive_py.daemon.status.selection import Selector, parse_name
@@ -176,11 +175,15 @@ class OverrideRequests:
         `applied` tells whether the table has followed in time. `idle` are the servers that get no clients
         for another cause than an override, and `nodes_not_reached` the nodes that do not follow etcd.
         """
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._balancer.writer.wait_synced(), SYNC_TIMEOUT)
+        try:
+            await asyncio.wait_for(self._balancer.writer.wait_written(), SYNC_TIMEOUT)
+            is_written = True
+        except TimeoutError:
+            is_written = False
+        servers = self._targets.servers(str(request["service"]), str(request["server"]))
         return {
-            "applied": self._balancer.writer.is_synced,
-            "idle": idle_servers(self._targets.servers(str(request["service"]), str(request["server"]))),
+            "applied": is_written and is_in_table(self._balancer, servers),
+            "idle": idle_servers(servers),
             "nodes_not_reached": self._membership.missing_nodes() if self._membership and is_shared else [],
         }
 

@@ -151,6 +151,12 @@ async def test_a_server_that_is_down_is_said_to_get_no_clients(rig, ask):
         assert (status, "gets no clients yet: it is down" in text) == (0, True)
 
 
+async def test_a_drain_that_the_kernel_refuses_is_said_not_to_be_applied(rig, ask):
+    rig.dataplane.refuse_next(errno.EPERM, A, times=1000)
+    assert "not applied to IPVS yet" in (await ask("drain", A))[1]
+    assert "not applied" not in (await ask("weight", B, "5"))[1]
+
+
 async def test_all_is_well(ask: Ask) -> None:
     status, text = await ask("status")
     assert status == 0, text
