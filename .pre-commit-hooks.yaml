@@ -21,4 +21,5 @@
   description: Format each changed file, and keep its comments.
   entry: keepalive-ctl config fmt --write
   language: python
-  files: \.conf$
+  # Other programs have *.conf files too. Set `files` for included files whose path lacks this word.
+  files: keepalive.*\.conf$

@@ -4,20 +4,30 @@ from __future__ import annotations
 
 import argparse
 import os
+import re
 import sys
 from collections.abc import Callable
+from typing import Final
 
+from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import checkout_argument, options_of, reading_arguments
 from keepalive_py.cli.input_files import read_input
 from keepalive_py.cli.nodes import skipped_nodes
 from keepalive_py.cli.output import print_diagnostics, write_document
+from keepalive_py.config.build import language
 from keepalive_py.config.tools.fmt import format_text
 from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.text import encode_text
+
+COMMENT: Final = re.compile(r"[#!].*")
+# An include, a definition, a condition or a loop of the preprocessor, or an address in a list.
+OTHER_FIRST_WORD: Final = re.compile(
+    r"include[a-z_]*|[$@~].*|[\d./-]+|[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:./-]*"
+)
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -52,12 +62,31 @@ def format_file(file: str, handle: Callable[[str, str, str], int]) -> int:
     """Call `handle` with a file's name, its text and its formatted text. Return the exit status."""
     try:
         text = read_input(file)
+        # A pattern such as *.conf also selects the files of other programs, which formatting would damage.
+        if handle is not print_text and file != "-" and not is_configuration(text):
+            print(f"{file}: left alone, because it does not look like keepalived.conf", file=sys.stderr)
+            return 0
         return handle(file, text, format_text(text))
     except BrokenPipeError:  # an error of the output, not of the file
         raise
     except OSError as error:
         print(f"{file}: {error.strerror}", file=sys.stderr)
         return 2
+
+
+def is_configuration(text: str) -> bool:
+    """Tell whether most lines outside of blocks begin as those of a main file or an included part do."""
+    keywords = language(REGISTRY).owners
+    known = unknown = depth = 0
+    for line in text.removeprefix("\ufeff").splitlines():
+        code = COMMENT.sub("", line)
+        word = re.split(r"[\s{}]", code.strip())[0]
+        if word and depth <= 0:
+            is_known = word in keywords or bool(OTHER_FIRST_WORD.fullmatch(word))
+            known += is_known
+            unknown += not is_known
+        depth += code.count("{") - code.count("}")
+    return known > unknown or not unknown
 
 
 def print_text(_file: str, _text: str, after: str) -> int:
