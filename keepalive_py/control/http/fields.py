@@ -47,7 +47,8 @@ class Field:
             schema["minimum"] = self.least
         if self.most is not None:
             schema["maximum"] = self.most
-        if self.default is not None:
+        # A default outside the choices only stands for "absent" in the daemon, and is no valid value.
+        if self.default is not None and (not self.choices or self.default in self.choices):
             schema["default"] = self.default
         if self.example is not None:
             schema["examples"] = [self.example]

@@ -13,6 +13,7 @@ from typing import Any
 from unittest.mock import AsyncMock
 from urllib.parse import quote, urlencode
 
+import openapi_spec_validator
 import pytest
 from daemon_rig import Rig, Start, virtual_server
 from hypothesis import HealthCheck, given, settings
@@ -227,3 +228,7 @@ async def test_bytes_that_are_no_request(api: Api) -> None:
         writer.close()
     assert (await api.ask("GET", "/v1/live", b""))[0] == 200
     assert api.mistakes == []
+
+
+def test_the_document_passes_a_validator():
+    openapi_spec_validator.validate(json.loads(json.dumps(DOCUMENT)))
