@@ -7,7 +7,7 @@ field `where`: a service, a server, an instance or a file.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from keepalive_py import shapes
@@ -24,7 +24,7 @@ MORE_PLACES_MARKER: Final = " and "
 SERVICE_MARKER: Final = " of "
 
 
-class Severity(enum.Enum):
+class Severity(str, enum.Enum):  # noqa: UP042  # JSON needs `str`, and programs may rely on Enum's text
     """How bad a problem is.
 
     CRITICAL: clients are known to fail, or would fail on this node. WARNING: a suspicion, or lost redundancy.
@@ -53,12 +53,12 @@ class Problem:
     evidence: str = ""
     remedy: str = ""
     severity: Severity = Severity.WARNING
-    places: frozenset[str] = field(default=frozenset(), compare=False, repr=False)  # set by `merged`
+    places: Collection[str] = field(default=(), compare=False, repr=False)  # set by `merged`
 
     @property
     def all_places(self) -> frozenset[str]:
         """Each `where` of the problems that `merged` has joined in this one."""
-        return self.places or frozenset([self.where])
+        return frozenset(self.places or [self.where])
 
     def has_first_place(self, place: str) -> bool:
         """Return whether `place` is the problem's only location, or the first of its merged locations. The

@@ -24,6 +24,10 @@ from keepalive_py.errors import KeepaliveError
 REPLY_TIMEOUT: Final = 30.0  # seconds
 # The environment variable that names the control socket.
 VARIABLE: Final = "KEEPALIVE_CONTROL"
+SOCKET_HINT: Final = (
+    f"name another socket with --control or ${VARIABLE}"
+    "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
+)
 
 
 class NotAnswered(KeepaliveError):
@@ -132,21 +136,17 @@ class Client:
                 yield response
 
 
-def explain(location: str, timeout: float, error: BaseException) -> str:
-    """Say why the daemon at a socket or URL has not answered."""
+def explain(location: str, timeout: float, error: BaseException, socket_hint: str = SOCKET_HINT) -> str:
+    """Say why the daemon at a socket or URL has not answered. `socket_hint` says how to name another."""
     if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
         if "://" in location:
             return f"no daemon answers at {location}\n  hint: compare it with `listen` in the block `control`"
-        return (
-            f"no daemon answers at {location}\n"
-            f"  hint: is keepalive-py running? name another socket with --control or ${VARIABLE}"
-            "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
-        )
+        return f"no daemon answers at {location}\n  hint: is keepalive-py running? {socket_hint}"
     if isinstance(error, PermissionError):
         return f"{location}: permission denied: run this as root or as the daemon's user"
     if isinstance(error, TimeoutError):
         return f"{location}: no response within {timeout:g} s"
-    return f"{location}: {error}"
+    return f"{location}: {str(error) or 'the daemon has closed the connection'}"
 
 
 def without_none(values: Mapping[str, object]) -> dict[str, object]:

@@ -5,9 +5,9 @@ A test checks that this list has the kinds that the code emits, and that the man
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, Literal, get_args
 
-EVENT_KINDS: Final = (
+EventKind = Literal[
     "address_drained", "address_undrained", "attempt_failed", "check_armed", "check_failed", "check_passed",
     "drift", "export_restored", "group_member_added", "group_member_removed", "not_exported",
     "override_deleted", "override_expired", "override_set", "part_passed", "pool_emptied",
@@ -21,4 +21,5 @@ EVENT_KINDS: Final = (
     "vrrp_advert_refused",
     "vrrp_state", "weight_changed", "withdrawal_confirmed", "session_down", "session_up", "failover",
     "failback", "server_ejected", "server_readmitted",
-)  # fmt: skip
+]  # fmt: skip
+EVENT_KINDS: Final[tuple[str, ...]] = get_args(EventKind)

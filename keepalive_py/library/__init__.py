@@ -17,9 +17,16 @@ from keepalive_py.errors import ConfigError, KeepaliveError
 from keepalive_py.library.blocks import Check, CheckKind, DnsPool, RealServer, VirtualServer
 from keepalive_py.library.checks import CheckResult, run_checks, watch_checks
 from keepalive_py.library.configuration import Configuration, Finding, diff, lint, load
-from keepalive_py.library.control import Control, Hold, OverrideWarning, ReloadRefused, ServerStatus
+from keepalive_py.library.control import (
+    Control,
+    Hold,
+    OverrideWarning,
+    ReloadRefused,
+    ServerState,
+    ServerStatus,
+)
 from keepalive_py.library.editor import Editor
-from keepalive_py.library.events import Event
+from keepalive_py.library.events import Event, EventKind, EventStream
 from keepalive_py.library.vrrp_blocks import SyncGroup, Tracker, VirtualAddress, VrrpInstance, VrrpScript
 from keepalive_py.problem import Problem
 
@@ -35,6 +42,8 @@ __all__ = [
     "EditError",
     "Editor",
     "Event",
+    "EventKind",
+    "EventStream",
     "FilesChanged",
     "Finding",
     "Hold",
@@ -45,6 +54,7 @@ __all__ = [
     "RealServer",
     "ReloadRefused",
     "RequestRejected",
+    "ServerState",
     "ServerStatus",
     "SyncGroup",
     "Tracker",

@@ -19,6 +19,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.only_checks import only_checks
 from keepalive_py.daemon.status.selection import is_service
 from keepalive_py.health.verdict import Reason, Unknown
+from keepalive_py.library.blocks import CheckKind
 from keepalive_py.library.configuration import Configuration
 from keepalive_py.library.events import Event
 from keepalive_py.library.monitor import Monitor, unknown_event
@@ -34,7 +35,7 @@ class CheckResult:
 
     service: str
     server: str
-    kind: str
+    kind: CheckKind
     label: str
     result: Literal["passed", "failed", "unknown"]
     reason: str | None

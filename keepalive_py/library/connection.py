@@ -7,6 +7,7 @@ import contextlib
 import errno
 import ipaddress
 import json
+import weakref
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -21,24 +22,38 @@ if TYPE_CHECKING:  # a program that only reads files need not wait for this impo
 
 __all__ = ["Connection"]
 
+SOCKET_HINT: Final = (
+    "give `Control` the path of its socket, or `checks_only=True` for one with `--checks-only`"
+)
 BACKLOG_PAUSE: Final = 0.05  # seconds until the next attempt at a socket whose backlog is full
+# The daemon admits 32 connections from one address. Half of them are left for streams and other programs.
+MAX_REQUESTS: Final = 16
+
+# The free slots for requests, by event loop and daemon. An entry lasts while a request uses or awaits it.
+_slots: weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore] = (
+    weakref.WeakValueDictionary()
+)
 
 
 class Connection:
     """An HTTP client for one daemon. `address` is the path of its control socket, or its URL.
 
     Each request has its own aiohttp session, so nothing has to be closed and any event loop can use the
-    object. All methods raise NotAnswered and RequestRejected, and leave out parameters that are None."""
+    object. A request waits while MAX_REQUESTS others of its loop are running for the same daemon, and its
+    timeout begins after that.
+
+    All methods raise NotAnswered and RequestRejected, and leave out parameters that are None."""
 
     def __init__(self, address: str, timeout: float, token: str | None, ca_file: str | None) -> None:
         self.address = address
+        self._shown_address = _without_password(address)
         self.timeout = timeout
         self._is_socket = not address.startswith(("https://", "http://"))
         self._base = "http://localhost" if self._is_socket else address.rstrip("/")
         self._headers = {} if token is None else {"Authorization": f"Bearer {token.strip()}"}
         self._tls = None
         if address.startswith("http://") and not _is_loopback(urlsplit(address).hostname):
-            raise ValueError(f"{address} would get the token in clear text: use https://")
+            raise ValueError(f"{self._shown_address} would get the token in clear text: use https://")
         if address.startswith("https://"):
             try:
                 self._tls = create_context(authority=ca_file or "")
@@ -56,7 +71,10 @@ class Connection:
 
     async def _request(self, method: str, resource: str, body: Mapping[str, object] | None = None) -> Any:
         """Return the response, decoded if it is JSON."""
-        async with self.open(method, resource, body) as response, asyncio.timeout(self.timeout):
+        if not resource.startswith("/"):
+            raise ValueError(f"a resource begins with a slash, as in /v1/status, and not `{resource}`")
+        slots = _slots.setdefault((asyncio.get_running_loop(), self.address), asyncio.Semaphore(MAX_REQUESTS))
+        async with slots, self.open(method, resource, body) as response, asyncio.timeout(self.timeout):
             data = await response.read()
         if response.content_type != "application/json":
             return data.decode("utf-8", "replace")
@@ -95,7 +113,7 @@ class Connection:
                     yield response
         except (aiohttp.ClientError, OSError) as error:
             cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
-            raise NotAnswered(explain(self.address, self.timeout, cause)) from None
+            raise NotAnswered(explain(self._shown_address, self.timeout, cause, SOCKET_HINT)) from None
 
     async def _send(
         self, session: aiohttp.ClientSession, method: str, resource: str, body: Mapping[str, object] | None
@@ -114,6 +132,11 @@ class Connection:
                 if not self._is_socket or error.errno not in (errno.EAGAIN, errno.ENOTCONN, errno.EINVAL):
                     raise
             await asyncio.sleep(BACKLOG_PAUSE)
+
+
+def _without_password(address: str) -> str:
+    credentials, _, host = urlsplit(address).netloc.rpartition("@")
+    return address.replace(f"{credentials}@{host}", host, 1)
 
 
 def _is_loopback(host: str | None) -> bool:

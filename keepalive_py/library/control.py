@@ -8,13 +8,13 @@ import os
 import secrets
 import time
 import warnings
-from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, fields
 from typing import Any, Final, Literal
 
-from keepalive_py.cli.client import REPLY_TIMEOUT, VARIABLE, RequestRejected
+from keepalive_py.cli.client import REPLY_TIMEOUT, VARIABLE, RequestRejected, checks_only_socket
 from keepalive_py.cli.commands.config.versions import refusal_lines
 from keepalive_py.cli.commands.daemon import drain_wait, override_lines
 from keepalive_py.config.language.spelling import nearest
@@ -23,10 +23,10 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.library import drain_blocks, health
 from keepalive_py.library.configuration import FilePath
 from keepalive_py.library.connection import Connection
-from keepalive_py.library.events import Event, follow_events
+from keepalive_py.library.events import EventStream
 from keepalive_py.problem import Problem
 
-__all__ = ["Control", "Hold", "OverrideWarning", "ReloadRefused", "ServerStatus"]
+__all__ = ["Control", "Hold", "OverrideWarning", "ReloadRefused", "ServerState", "ServerStatus"]
 
 POLL_INTERVAL: Final = 0.25  # seconds
 CONFIRM_HINT: Final = "hint: in Python, `--confirm` is `confirm=True`"
@@ -34,6 +34,10 @@ NOT_FOUND: Final = 404
 DEFAULT_REASON: Final = "drained by a program"
 
 Row = dict[str, Any]
+ServerState = Literal[
+    "up", "closed", "drained", "disabled", "leaving", "down", "kept", "suppressed", "ejected", "standby",
+    "waiting",
+]  # fmt: skip
 
 
 class ReloadRefused(KeepaliveError):
@@ -52,7 +56,7 @@ class ServerStatus:
     server: str
     address: str
     port: int
-    state: str
+    state: ServerState
     alive: bool
     effective_weight: int | None
 
@@ -73,6 +77,7 @@ class Hold:
 class Control:
     """A client of a running daemon. `path` is its control socket, or `https://HOST:PORT`. HTTPS needs a
     `token`, and a `ca_file` unless the host trusts the daemon's certificate. The client needs no `close`.
+    With `checks_only`, it asks this user's `keepalive-py --checks-only`.
 
     All methods raise NotAnswered and RequestRejected. A request can take effect although its task is
     cancelled."""
@@ -84,7 +89,10 @@ class Control:
         timeout: float = REPLY_TIMEOUT,
         token: str | None = None,
         ca_file: FilePath | None = None,
+        checks_only: bool = False,
     ) -> None:
+        if checks_only and not path:
+            path = checks_only_socket()
         # VARIABLE is KEEPALIVE_CONTROL, and `control_name` returns the daemon's default socket.
         address = os.fspath(path or os.environ.get(VARIABLE) or control_name())
         self._connection = Connection(address, timeout, token, os.fspath(ca_file) if ca_file else None)
@@ -119,9 +127,29 @@ class Control:
             raise _not_found(f"there is no real server `{server}`{scope}")
         return rows
 
-    def events(self, *, kind: str | None = None) -> AsyncGenerator[Event, None]:
-        """Yield the daemon's events from the first iteration on, also across a restart."""
-        return follow_events(self._connection, kind)
+    def events(self, *, kind: str | None = None) -> EventStream:
+        """Return the daemon's events, also across a restart. They begin when `async with` enters the stream,
+        or else at the first iteration."""
+        return EventStream(self._connection, kind)
+
+    async def wait_master(self, instance: str | None = None, *, timeout: float = 60.0) -> None:
+        """Wait until this node is master of a VRRP instance, or of all. Raises TimeoutError."""
+        deadline = asyncio.get_running_loop().time() + timeout
+        while True:
+            states = {row["instance"]: row["state"] for row in (await self.get("/v1/vrrp"))["instances"]}
+            if instance is not None and states and instance not in states:
+                raise _not_found(f"there is no vrrp_instance `{instance}`", nearest(instance, states))
+            others = [
+                f"{name} is {state}"
+                for name, state in states.items()
+                if state != "MASTER" and instance in (None, name)
+            ]
+            if states and not others:
+                return
+            # A daemon that has just started lists no instance yet.
+            if asyncio.get_running_loop().time() >= deadline:
+                raise TimeoutError(f"after {timeout:g} s: {'; '.join(others) or 'no vrrp_instance runs'}")
+            await asyncio.sleep(POLL_INTERVAL)
 
     async def wait_healthy(self, server: str, *, service: str | None = None, timeout: float = 60.0) -> None:
         """Wait until the server is up, and each of its checks has passed in a run that began after this call.

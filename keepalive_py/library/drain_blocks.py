@@ -8,7 +8,6 @@ happens to have the same reason. Such an override is neither replaced nor ended.
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
@@ -19,7 +18,6 @@ from keepalive_py.library.connection import Connection
 
 __all__ = ["end", "name_of", "rename"]
 
-RENAME_TIMEOUT: Final = 5.0  # seconds by which a silent daemon may delay the block's exception
 NOT_FOUND: Final = 404
 
 Row = dict[str, Any]
@@ -35,9 +33,8 @@ async def rename(
     """Give the drain of a failed block the caller's reason. Return a note for the exception, or "" if there
     is no such drain. `force` and `wait` are the arguments of `drained`."""
     try:
-        async with asyncio.timeout(RENAME_TIMEOUT):
-            final_reason = await _rename(connection, target, own_reason, reason, force=force, wait=wait)
-    except (KeepaliveError, TimeoutError):
+        final_reason = await _rename(connection, target, own_reason, reason, force=force, wait=wait)
+    except KeepaliveError:
         return f"A drain of {name_of(target)} with the reason {own_reason!r} may stay."
     return f"The drain of {name_of(target)} stays, with the reason {final_reason!r}." if final_reason else ""
 

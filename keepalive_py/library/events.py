@@ -9,21 +9,24 @@ from collections.abc import AsyncGenerator, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, field
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
 from keepalive_py.cli.client import NotAnswered, with_query
-from keepalive_py.config.event_kinds import EVENT_KINDS
+from keepalive_py.config import event_kinds
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.library.connection import Connection
 
 if TYPE_CHECKING:
     from aiohttp import StreamReader
 
-__all__ = ["Event", "event_from", "follow_events"]
+__all__ = ["Event", "EventKind", "EventStream", "event_from"]
 
 STREAM_TIMEOUT: Final = 60.0  # seconds; the daemon sends a comment every 15 s
 RETRY_INTERVAL: Final = 0.5  # seconds until the next attempt to open a broken stream
+
+# The daemon's kinds, and the two that only the library has.
+EventKind = Literal[event_kinds.EventKind, "lost", "check_unknown"]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,7 +34,7 @@ class Event:
     """Something that has happened at the Unix time `at`. `fields` has all that the API says about it."""
 
     at: float
-    kind: str
+    kind: EventKind
     text: str
     reason: str | None = None
     service: str | None = None
@@ -49,24 +52,63 @@ def event_from(fields: Mapping[str, Any]) -> Event:
         service=fields.get("service") or None,
         server=fields.get("server") or None,
         check=fields.get("check") or None,
-        fields=MappingProxyType(dict(fields)),
+        fields=dict(fields),
     )
 
 
-async def follow_events(connection: Connection, kind: str | None) -> AsyncGenerator[Event, None]:
-    """Yield a daemon's new events, and reconnect whenever the stream breaks.
+class EventStream(AsyncGenerator[Event, None]):
+    """A daemon's new events, for `async for`.
+
+    The stream begins when `async with` enters it, or else at the first iteration.
+    """
+
+    def __init__(self, connection: Connection, kind: str | None) -> None:
+        self._start = _Start(connection, kind)
+        self._events = _follow(connection, kind, self._start)
+
+    async def __aenter__(self) -> Self:
+        await self._start.find()
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.aclose()
+
+    async def asend(self, value: None) -> Event:
+        return await self._events.asend(value)
+
+    async def athrow(self, error: Any, value: Any = None, traceback: TracebackType | None = None) -> Event:
+        details = () if value is None and traceback is None else (value, traceback)
+        return await self._events.athrow(error, *details)
+
+
+class _Start:
+    """The place in the daemon's event log at which a stream begins."""
+
+    def __init__(self, connection: Connection, kind: str | None) -> None:
+        self._connection = connection
+        self._kind = kind
+        self._last_id: str | None = None
+
+    async def find(self) -> str:
+        """Return the id of the newest event at the first call, or "" if there was none. Raises ValueError."""
+        if self._kind is not None and self._kind not in event_kinds.EVENT_KINDS:
+            meant = nearest(self._kind, event_kinds.EVENT_KINDS)
+            hint = f": did you mean `{meant}`?" if meant else ""
+            raise ValueError(f"there is no kind of event `{self._kind}`{hint}")
+        if self._last_id is None:
+            latest = (await self._connection.get("/v1/events", follow="false", limit=1))["events"]
+            self._last_id = str(latest[-1]["id"]) if latest else ""
+        return self._last_id
+
+
+async def _follow(connection: Connection, kind: str | None, start: _Start) -> AsyncGenerator[Event, None]:
+    """Yield the events after `start`, and reconnect whenever the stream breaks.
 
     Raises NotAnswered if the daemon cannot be reached again within `connection.timeout`.
     """
-    if kind is not None and kind not in EVENT_KINDS:
-        meant = nearest(kind, EVENT_KINDS)
-        raise ValueError(
-            f"there is no kind of event `{kind}`" + (f": did you mean `{meant}`?" if meant else "")
-        )
     # The stream continues after `last_id`. If there is no event yet, `oldest` starts it at the first one, so
-    # that an event between this request and the opening of the stream is not lost.
-    latest = (await connection.get("/v1/events", follow="false", limit=1))["events"]
-    last_id = latest[-1]["id"] if latest else ""
+    # that an event before the opening of the stream is not lost.
+    last_id = await start.find()
     resource = with_query("/v1/events", {"kind": kind, "oldest": "true"})
     now = asyncio.get_running_loop().time
     deadline = now() + connection.timeout

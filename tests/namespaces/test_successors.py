@@ -103,3 +103,15 @@ def test_an_address_that_is_drained_on_both_nodes_needs_no_successor(pair):
     pair.wait_served({"shop": 1})
     assert pair.command(0, "undrain --node").returncode == 0
     pair.wait_served({"shop": 0})
+
+
+def test_a_program_waits_until_its_node_is_master(pair):
+    daemon = Control(pair.daemons[0].control)
+    asyncio.run(daemon.wait_master("shop"))
+    with pytest.raises(TimeoutError, match="blog is BACKUP"):
+        asyncio.run(daemon.wait_master(timeout=0))
+    with pytest.raises(KeepaliveError, match="did you mean `blog`"):
+        asyncio.run(daemon.wait_master("blgo"))
+    pair.daemons[1].drain()
+    asyncio.run(daemon.wait_master())
+    assert pair.observe("blog")[0] == 0

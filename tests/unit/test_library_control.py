@@ -2,25 +2,32 @@
 
 import asyncio
 import contextlib
+import dataclasses
 import gc
+import json
+import pickle
 import socket
 import subprocess
 import sys
 import warnings
+from typing import get_args
 
 import pytest
 from lab.first_day import checks_only, service
 from until import until
 
 from keepalive_py.cli.client import Client
+from keepalive_py.health.decision import State
 from keepalive_py.library import (
     Control,
     Editor,
     KeepaliveError,
     NotAnswered,
     OverrideWarning,
+    Problem,
     ReloadRefused,
     RequestRejected,
+    ServerState,
 )
 from keepalive_py.testing import Answer, Options, self_signed
 
@@ -260,19 +267,74 @@ async def test_events_continue_after_a_restart(start, daemon):
         assert B in (await anext(events)).server
 
 
+async def test_a_program_gets_the_event_of_its_own_action(start, daemon):
+    await start()
+    await daemon.weight(B, 6)
+    async with daemon.events(kind="override_set") as events, asyncio.timeout(60):
+        await daemon.drain(A)
+        assert (await anext(events)).server == A
+    assert [event async for event in events] == []
+
+
+async def test_results_convert_to_json(start, daemon):
+    await start()
+    async with daemon.events() as events:
+        await daemon.drain(A)
+        results = [await anext(events), (await daemon.servers())[0], Problem.from_json({"kind": "drift"})]
+    event, server, problem = json.loads(json.dumps([dataclasses.asdict(result) for result in results]))
+    assert (event["fields"]["server"], server["state"], problem["severity"]) == (A, "drained", "warning")
+    assert pickle.loads(pickle.dumps(results)) == results
+    assert set(get_args(ServerState)) == {state.value for state in State}
+
+
+async def test_mistakes_in_an_address_are_explained_without_its_password(tmp_path, unused_tcp_port):
+    with pytest.raises(NotAnswered, match="no daemon answers") as error:
+        await Control(f"http://anna:hunter2@127.0.0.1:{unused_tcp_port}").status()
+    assert "hunter2" not in str(error.value)
+    with pytest.raises(NotAnswered, match="checks_only=True"):
+        await Control(tmp_path / "absent").status()
+    with pytest.raises(ValueError, match="slash"):
+        await Control(tmp_path / "absent").get("vrrp")
+
+
 @pytest.mark.needs("openssl")
-async def test_https_with_a_token(start, tmp_path, unused_tcp_port):
-    self_signed(tmp_path, "127.0.0.1")
-    tokens, certificate = tmp_path / "tokens", next(tmp_path.glob("c*.pem"))
+@pytest.mark.parametrize("by_https", [False, True])
+async def test_a_whole_pool_is_deployed_at_once(start, tmp_path, unused_tcp_port, by_https):
+    servers = [f"10.0.0.{number}" for number in range(1, 152)]
+    pool = service(*((f"{server} 80", "TCP_CHECK {\n}") for server in servers), more="delay_loop 600")
+    await start(https_block(tmp_path, unused_tcp_port) + pool)
+    address = f"https://127.0.0.1:{unused_tcp_port}" if by_https else tmp_path / "control"
+    daemon = Control(address, token=TOKEN, ca_file=next(tmp_path.glob("c*.pem")))
+
+    async def deploy(server):
+        async with daemon.drained(server, wait=300 if server.endswith("0") else 0):
+            await daemon.wait_healthy(server, timeout=300)
+
+    with warnings.catch_warnings(action="error", category=OverrideWarning):
+        await asyncio.gather(*map(deploy, servers[1:]))
+    assert set(await weights(daemon)) == {1}
+
+
+def https_block(directory, port):
+    self_signed(directory, "127.0.0.1")
+    tokens, certificate = directory / "tokens", next(directory.glob("c*.pem"))
     tokens.write_text(f"ci operator {TOKEN}\n")
     tokens.chmod(0o600)
-    lines = f"listen 127.0.0.1:{unused_tcp_port}\ncertificate {certificate}\n"
-    lines += f"key {tmp_path}/key.pem\ntokens {tokens}"
-    await start(f"control {{\n{lines}\n}}\n{TEXT}")
+    lines = f"listen 127.0.0.1:{port}\ncertificate {certificate}\nkey {directory}/key.pem\ntokens {tokens}"
+    return f"control {{\n{lines}\n}}\n"
+
+
+@pytest.mark.needs("openssl")
+async def test_https_with_a_token(start, tmp_path, unused_tcp_port):
+    await start(https_block(tmp_path, unused_tcp_port) + TEXT)
+    certificate = next(tmp_path.glob("c*.pem"))
     url = f"https://127.0.0.1:{unused_tcp_port}"
     remote = Control(url, token=TOKEN, ca_file=certificate)
     async with remote.drained(A):
         assert await weights(remote) == [0, 1]
+    for weight in (0, 5):  # only a token replaces its weight 0
+        await remote.weight(A, weight, reason=f"load {weight}")
+    assert await weights(remote) == [5, 1]
     with pytest.raises(RequestRejected) as error:
         await Control(url, token="wrong", ca_file=certificate).status()
     assert error.value.status == 401
@@ -307,6 +369,13 @@ def test_no_client_leaves_a_socket_open_or_is_bound_to_a_loop(file, daemon, tmp_
             )
         gc.collect()
     assert seen == []
+
+
+def test_a_daemon_with_checks_only_is_found(file, tmp_path, monkeypatch):
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    file.write_text(service((f"{B} 80", "")))
+    with checks_only(tmp_path):
+        assert asyncio.run(weights(Control(checks_only=True))) == [1]
 
 
 def test_the_commands_do_not_import_aiohttp():

@@ -80,6 +80,7 @@ STATUS: Final = (
         answer="State, reason, master, next timer, faults and counters of each instance; the sync groups.",
         role=Role.READER,
         scope=Scope.NODE,
+        fresh=True,  # a program may ask right after the event of a change
         handler=vrrp,
     ),
     Resource(
