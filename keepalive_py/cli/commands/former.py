@@ -118,6 +118,9 @@ def undrain(args: argparse.Namespace) -> int:
         name = ALL if drained["node"] else drained["vip"]
         if name in args.vips or not args.vips:
             client.delete("/v1/overrides", **target(name))
+    for drained in client.get("/v1/overrides")["addresses"]:
+        if drained["node"] or drained["vip"] in args.vips:
+            print_warning(f"{drained['vip'] or 'The node'} is still drained; see `keepalive-ctl overrides`.")
     return 0
 
 

@@ -180,6 +180,14 @@ async def test_announcer_drain_works_with_and_without_a_daemon(start, get, tmp_p
         assert await drains() == {}
 
 
+async def test_announcer_undrain_says_that_the_node_keeps_an_address_out(start, tmp_path, capsys):
+    async with start():
+        for words in (["drain"], ["drain", VIP], ["undrain", VIP]):
+            directory = f"--state-directory={tmp_path}/announcer"
+            assert await asyncio.to_thread(ctl.main, ["announcer", *words, directory]) == 0
+    assert "The node is still drained" in capsys.readouterr().err
+
+
 async def test_a_server_can_be_deaf(scripted_server):
     server = await scripted_server()
     await server.become("deaf")
