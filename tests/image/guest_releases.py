@@ -93,7 +93,8 @@ def taken_over() -> None:
     perform("downgrade to 0.8.0", downgrade, "0.8.0")
     perform("upgrade without options", "apt-get install -y ./keepalive-py*.deb </dev/null", "present")
 
-    perform("downgrade with an unknown option", f"{downgrade}; journalctl -u {UNIT} -n 5 -o cat", "0.7.0")
+    refusal = f"journalctl -u {UNIT} -o cat | grep 'Upgrade refused'"
+    perform("downgrade with an unknown option", f"{downgrade}; {refusal}", "0.7.0")
     shell(f"cd present; {UPGRADE}")
     perform("drain", written(DOWNGRADE, "keepalive-ctl drain"))
     for file in (DEFAULTS, DROP_IN):

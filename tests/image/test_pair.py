@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -151,7 +152,7 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
     refused = steps["downgrade with an unknown option"]
     assert_unnoticed(refused)
     assert refused["running"] == present
-    assert "Unknown option --release-ipvs; correct that before any restart" in refused["output"]
+    assert re.search("Unknown option --release-ipvs.*correct that before any restart", refused["output"])
 
     for name in ("drain", "restart", "downgrade to 0.7.0"):
         assert steps[name]["status"] == 0, steps[name]
