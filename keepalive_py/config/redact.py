@@ -88,6 +88,9 @@ _BEFORE_SETTING: Final = re.compile(
     # 2. No comment has begun, and all quotes are closed: `name "a # b" key`.
     r"""|(?:[^#!"]|"[^"]*")*+"""
 )
+_END_OF_LINE: Final = re.compile(r"""["']?[ \t\r:=]*+$""", re.MULTILINE)
+# Further into its line, a word counts wherever it stands. Looking at all that precedes it would be quadratic.
+_MAX_CONTEXT: Final = 1024  # characters
 _REFERENCE: Final = re.compile(r"\$\{?(\w+)")  # the use of a definition: `$NAME` or `${NAME}`
 
 Span = tuple[int, int]
@@ -129,15 +132,22 @@ def _match_keyword(word: str) -> _KeywordMatch | None:
 
 def _find_values(text: str) -> Iterator[Span]:
     """Yield the start and end of each secret value in `text`."""
+    hidden_until = 0
     for word in _WORD.finditer(text):
+        # Within a value, only a keyword at the end of its line matters, whose own value is on the next.
+        if word.start() < hidden_until and not _END_OF_LINE.match(text, word.end()):
+            continue
         keyword = _match_keyword(word[0])
         if keyword is None:
             continue
-        line_start = text.rfind("\n", 0, word.start()) + 1
-        pattern = _value_pattern(keyword.likeness, text[line_start : word.start()])
-        if pattern is None:
-            continue
-        if value := pattern.match(text, word.start() + keyword.length):
+        window_start = max(word.start() - _MAX_CONTEXT, 0)
+        line_start = text.rfind("\n", window_start, word.start()) + 1
+        if line_start or not window_start:
+            pattern = _value_pattern(keyword.likeness, text[line_start : word.start()])
+        else:
+            pattern = _AFTER_FIRST_WORD
+        if pattern is not None and (value := pattern.match(text, word.start() + keyword.length)):
+            hidden_until = max(hidden_until, value.end(1))
             yield value.span(1)
 
 
@@ -166,12 +176,21 @@ def redact(texts: Mapping[str, str]) -> dict[str, str]:
     while names:  # a definition may use further ones
         name = names.pop()
         hidden_names.add(name)
-        definition = re.compile(rf"\${name}[ \t]*={_VALUE}", re.MULTILINE)
         for path, text in texts.items():
-            for match in definition.finditer(text):
+            for match in _definitions_of(name, text):
                 spans[path].append(match.span(1))
                 names |= set(_REFERENCE.findall(match[1])) - hidden_names
     return {path: _hide(text, sorted(set(spans[path]))) for path, text in texts.items()}
+
+
+def _definitions_of(name: str, text: str) -> Iterator[re.Match[str]]:
+    """Yield the places that give a name its value, which is group 1."""
+    for pattern in (
+        rf"\${name}[ \t]*={_VALUE}",
+        rf"^[ \t#!]*(?:@\S+[ \t]+)?\${name}[ \t]++(?!=|\r?$){_VALUE}",  # the `=` was forgotten
+        rf"~LST[ \t]*\([ \t]*(?:{name}|\{{[\w, \t]*\b{name}\b[\w, \t]*\}})[ \t]*,[ \t]*([^)\n]*)",  # a loop
+    ):
+        yield from re.finditer(pattern, text, re.MULTILINE)
 
 
 def _hide(text: str, spans: Iterable[Span]) -> str:

@@ -56,7 +56,8 @@ IGNORED = "the line is ignored"
 
 def may_hold_secret(line: LogicalLine, suggestion: Suggestion, draft: Draft) -> bool:
     """Return whether a line that begins with an unknown word must be kept out of all output."""
-    may_define_password = "$" in line.keyword and "=" in line.raw
+    # A definition, also one whose `=` was forgotten: `$PW secret`.
+    may_define_password = "$" in line.keyword and ("=" in line.raw or len(line.raw.split()) > 1)
     if may_define_password or has_secret(line.raw):
         return True
     if suggestion.replacement is None:

@@ -8,6 +8,8 @@ import pytest
 from strategies import loaded
 
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.cli import ctl
+from keepalive_py.config import redact as redaction
 from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.language.source import Documents
@@ -221,3 +223,30 @@ def test_a_definition_after_a_byte_order_mark_is_not_quoted() -> None:
     messages = [render_text(each, lines) for each in loaded(text).diagnostics]
     assert messages
     assert "Xyzzy" not in "".join(messages)
+
+
+@pytest.mark.parametrize(
+    "definition",
+    ["$PW Xyzzy\n", "  @lb1 $PW\tXyzzy\n", "~LST(PW, Xyzzy) \\\n", "~LST({ID, PW}, {1, Xyzzy}) \\\n"],
+)
+def test_a_secret_is_hidden_in_a_loop_and_in_a_definition_without_its_equals_sign(definition):
+    assert "Xyzzy" not in redact({"": f"{definition}auth_pass ${{PW}}\n"})[""]
+
+
+def test_no_message_repeats_a_definition_without_its_equals_sign(tmp_path, capsys):
+    (tmp_path / "a.conf").write_text("$PW Xyzzy\nglobal_defs {\n$OTHER Xyzzy\n}\n")
+    assert ctl.main(["config", "check", str(tmp_path / "a.conf")]) == 5
+    output = "".join(capsys.readouterr())
+    assert ("a.conf:1" in output, "Xyzzy" in output) == (True, False)
+
+
+@pytest.mark.parametrize("word", ["password", "key", "# key", "kee", "url {"])
+def test_a_long_line_of_keywords_is_examined_in_linear_work(word, monkeypatch):
+    examined = []
+    pattern_for = redaction._value_pattern
+    monkeypatch.setattr(
+        redaction, "_value_pattern", lambda *both: examined.append(both[1]) or pattern_for(*both)
+    )
+    text = f"x {word} " * 5000 + "password Xyzzy"
+    assert "Xyzzy" not in redact({"": text})[""]
+    assert sum(map(len, examined)) < 10 * len(text)
