@@ -76,6 +76,10 @@ class _Unpickler(pickle.Unpickler):
     """
 
     def find_class(self, module: str, name: str) -> Any:
+        # An import runs code, so only our own modules of the daemon may be imported here.
+        is_ours = module.startswith("keepalive_py.") and "__main__" not in module
+        if not (is_ours or module in VALUE_MODULES or module in sys.modules):
+            raise pickle.UnpicklingError(f"{module}.{name} is not a value")
         loaded = super().find_class(module, name)
         if module == "builtins" and name in BUILTIN_VALUES:
             return _get_member if name == "getattr" else loaded

@@ -7,6 +7,7 @@ import enum
 import os
 import pickle
 import signal
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_address
@@ -134,3 +135,13 @@ async def test_a_start_that_raises_any_exception_is_repeated(monkeypatch: pytest
     echo.send("stop")
     await echo.stop()
     assert received == [["echo", "hello"]]
+
+
+@pytest.mark.parametrize("module", ["planted", "keepalive_py.__main__"])
+def test_a_message_cannot_have_a_module_imported(module, tmp_path, monkeypatch):
+    (tmp_path / "planted.py").write_text("raise SystemError('imported')")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.delitem(sys.modules, module, raising=False)
+    with pytest.raises(pickle.UnpicklingError, match="not a value"):
+        worker._loads(f"c{module}\nname\n.".encode())
+    assert module not in sys.modules
