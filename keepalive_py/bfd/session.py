@@ -153,8 +153,9 @@ class Session:
         self.instance = instance
         if self.state is State.UP:
             self._polling = True
-            self._tx_before_poll = desired
-            self._rx_before_poll = required
+            # During a Poll Sequence, the neighbor has not confirmed the last change either.
+            self._tx_before_poll = min(desired, self._tx_before_poll)
+            self._rx_before_poll = max(required, self._rx_before_poll)
         self._send(now)
 
     def shut(self, now: float) -> None:

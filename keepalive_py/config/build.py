@@ -590,6 +590,7 @@ def scripts_of(config: Config, known: KnownBlocks | None = None) -> Iterator[Scr
         if known is None or id(service) not in known.ids:
             yield from service_scripts(service)
     if config.vrrp_instances:
+        yield from _present(*(fifo.script for fifo in (defs.notify_fifo, defs.vrrp_notify_fifo) if fifo))
         for block in (*config.vrrp_instances.values(), *config.vrrp_groups.values()):
             yield from block.scripts()
         yield from _present(*(tracker.script for tracker in config.vrrp_scripts.values()))

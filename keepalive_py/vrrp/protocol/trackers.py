@@ -12,6 +12,7 @@ __all__ = ["Effect", "TrackedObject", "effect_of"]
 
 TrackedObject = tuple[str, str]  # kind and name
 FILE_FAULT: Final = -254  # a tracked file that adds this or less to the priority is a fault
+MAX_FROM_FILE: Final = 253  # the most that a tracked file adds to the priority
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +79,8 @@ def _contribution(tracked: Tracked, value: int) -> int:
     """
     if tracked.kind == "file":
         amount = tracked.weight * value
-    else:
-        amount = tracked.weight if bool(value) == (tracked.weight > 0) else 0
+        return min(-amount if tracked.reverse else amount, MAX_FROM_FILE)
+    amount = tracked.weight if bool(value) == (tracked.weight > 0) else 0
     return -amount if tracked.reverse else amount
 
 

@@ -297,6 +297,13 @@ def test_slower_sending_waits_for_the_end_of_the_poll_sequence() -> None:
     assert speaker.up
 
 
+def test_a_second_change_during_a_poll_sequence_keeps_the_confirmed_intervals() -> None:
+    speaker = brought_up(min_rx=0.5)
+    for now in (0.1, 0.11):
+        speaker.adopt(instance(min_tx=1.0, min_rx=0.01), now)
+    assert (speaker.interval, speaker.detection_time) == (0.1, 1.5)
+
+
 def test_faster_receiving_waits_for_the_end_of_the_poll_sequence() -> None:
     speaker = brought_up(min_rx=0.5)
     speaker.adopt(instance(min_rx=0.01), 0.1)

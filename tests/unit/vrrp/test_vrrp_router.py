@@ -432,3 +432,10 @@ def test_a_claim_of_a_better_master_is_not_answered():
     host.take()
     clock.run(22.0)
     assert host.take() == []
+
+
+@pytest.mark.parametrize(("value", "reverse"), [(1000, False), (-1000, True)])
+def test_a_tracked_file_adds_at_most_253(value, reverse):
+    router, _, _ = build(trackers=(Tracked("file", "f", 1, reverse), Tracked("script", "s", -200)))
+    effect = effect_of(router.settings, {("file", "f"): value, ("script", "s"): 0})
+    assert effect.priority == router.settings.priority + 253 - 200
