@@ -154,7 +154,7 @@ def without_none(values: Mapping[str, object]) -> dict[str, object]:
 
 
 def with_query(resource: str, query: Mapping[str, object]) -> str:
-    text = urlencode(without_none(query))
+    text = urlencode(without_none(query), errors="surrogateescape")
     return f"{resource}?{text}" if text else resource
 
 

@@ -15,6 +15,7 @@ import os
 import re
 import subprocess
 import tempfile
+import zlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import IO, Final
@@ -274,8 +275,13 @@ def _explain_modprobe(module: str, errors: str, log: Sequence[str], info: ModInf
 
 def _unpacked(content: bytes, suffix: str) -> bytes:
     """Raises OSError, EOFError and WireError."""
+    if suffix == ".gz":
+        try:
+            return gzip.decompress(content)
+        except zlib.error as error:
+            raise WireError(str(error)) from None
     if suffix != ".xz":
-        return gzip.decompress(content) if suffix == ".gz" else content
+        return content
     if lzma is None:
         raise WireError("this Python was built without the module lzma: unpack the file with unxz")
     try:

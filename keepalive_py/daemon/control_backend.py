@@ -156,7 +156,7 @@ class ControlBackend:
         return {
             **node_fields(self._context, problems),
             "host": os.uname().nodename,
-            "uptime_seconds": round(time.monotonic() - self._started, 3),
+            "uptime_seconds": self.uptime_seconds,
             "tasks": len(asyncio.all_tasks()),
             **count_servers(balancer.services, len(balancer.overrides.emptied)),
             "overrides": len(balancer.overrides.overrides.by_key),
@@ -381,6 +381,10 @@ class ControlBackend:
         if request["node"] and self._membership is not None:
             await self._membership.end_outage()
         return {**deleted, **self.peer_warning()}
+
+    @property
+    def uptime_seconds(self) -> float:
+        return round(time.monotonic() - self._started, 3)
 
     def peer_warning(self) -> Json:
         """Return the field of a response that warns that an override applies only to this node.

@@ -52,7 +52,6 @@ class TeamBackend:
         self._backend = backend
         self._balancer = context.balancer
         self._components = context.components
-        self._started_at = context.started_at
         self._names = names
 
     @property
@@ -91,7 +90,7 @@ class TeamBackend:
         return {
             "version": __version__,
             "host": os.uname().nodename,
-            "uptime_seconds": round(time.time() - self._started_at, 3),
+            "uptime_seconds": self._backend.uptime_seconds,
             "reloads": balancer.statistics.reloads,
             # `emptied` has the services that overrides have left without a usable server.
             **count_servers(services, len(spellings & balancer.overrides.emptied)),

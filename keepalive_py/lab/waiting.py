@@ -52,4 +52,6 @@ def equal(probe: Callable[[], T], expected: T, *, within: float, what: str | Cal
     try:
         eventually(is_equal, within=within, what=what)
     except LabError as error:
+        if not value:  # the first probe has raised it
+            raise
         raise LabError(f"{error}\nexpected: {expected}\nactual:   {value[0]}") from None

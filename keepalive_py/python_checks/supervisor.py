@@ -136,7 +136,7 @@ class Supervisor(WorkerProcess):
         # The watchdog, and the seconds that it has counted since the worker's last message.
         self._watchdog: asyncio.TimerHandle | None = None
         self._silent_seconds = 0.0
-        self._started_at = 0  # ns of Unix time, to compare with the ctime of files
+        self._imports_began_at = 0  # ns of Unix time, to compare with the ctime of files
         self._files: set[str] = set()  # the paths on which its imports depend
         self._replaced_at: float | None = None  # when the worker was last replaced
         self._starting = start_task(self.start(), self.title)
@@ -234,13 +234,10 @@ class Supervisor(WorkerProcess):
         # Messages name a function by its index, so an unusable one keeps its place as None.
         functions = tuple(None if function in self.errors else function for function in self.setup.functions)
         runs_as = self.setup.runs_as
-        # No operator has asked for a restart or a retry, so a user's code then gets strict script security.
-        # `accepted` is None until the first worker after a reload has imported its files.
-        is_unattended = self._started_at or self.setup.accepted is not None
-        has_user_code = any(function is not None and not function.is_ours for function in functions)
-        if is_unattended and has_user_code:
+        # A worker also starts unasked, so a user's code always gets strict script security.
+        if any(function is not None and not function.is_ours for function in functions):
             runs_as = unattended(runs_as)
-        self._started_at = time.time_ns()
+        self._imports_began_at = time.time_ns()
         self.send(replace(self.setup, functions=functions, runs_as=runs_as))
         self._start_import_timer(None)
 
@@ -282,7 +279,7 @@ class Supervisor(WorkerProcess):
         return (
             bool(self._files)
             and all("No module named" in error for error in self.errors.values())
-            and all(changed_at(path) < self._started_at - CTIME_STEP for path in self._files)
+            and all(changed_at(path) < self._imports_began_at - CTIME_STEP for path in self._files)
         )
 
     def note_attempt(self, other: Supervisor) -> None:
@@ -295,7 +292,7 @@ class Supervisor(WorkerProcess):
         )
         self._files |= other._files
         if other.is_ready:
-            self._started_at = other._started_at
+            self._imports_began_at = other._imports_began_at
 
     def _start_import_timer(self, function: Function | None) -> None:
         """Start the timeout for the import of a function, or (None) for the start of the worker."""

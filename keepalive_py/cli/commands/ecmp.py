@@ -96,14 +96,14 @@ def run(args: argparse.Namespace) -> int:
     if not after:
         raise KeepaliveError("no node would be left")
     if args.flow:
-        explain(args)
+        explain(args, after)
     else:
         simulate(args, after)
     return 0
 
 
-def explain(args: argparse.Namespace) -> None:
-    """Print the node of each flow. That needs the hash function, which is known for Linux only."""
+def explain(args: argparse.Namespace, after: list[NextHop]) -> None:
+    """Print the node of each flow with the next hops `after`. The hash function is known for Linux only."""
     seed = args.seed if args.seed is not None else own_seed()
     if not args.method.startswith("linux"):
         raise KeepaliveError("the hash function of a switch is not public: omit --flow to see shares")
@@ -114,7 +114,7 @@ def explain(args: argparse.Namespace) -> None:
         )
     if any(flow.source.version == 6 for flow in args.flow):
         raise KeepaliveError("--flow supports IPv4 only: Linux has another hash function for IPv6")
-    choice = chooser(args.method, args.hops, seed=seed)
+    choice = chooser(args.method, after, args.hops, seed=seed)
     for flow in args.flow:
         print(f"{flow}: {choice(flow)}")
 

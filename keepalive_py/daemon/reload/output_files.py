@@ -24,12 +24,14 @@ class OutputFiles:
 
     def __init__(self) -> None:
         self._condition = Condition()
+        self._flag_file: str | None = None  # that of the last reload
 
     @contextlib.contextmanager
     def flag_file(self, path: str | None) -> Iterator[None]:
         """Create the file `path` for the duration of the body, as a sign to other programs that they must not
         change the configuration now.
         """
+        self._flag_file = path
         is_needed = True
 
         def create(path: str) -> None:
@@ -65,9 +67,8 @@ class OutputFiles:
         """Write the configuration as it was understood to `config_save_dir`, with the time in the name."""
         defs = config.global_defs
         # Drop the problems and retries of files that the configuration no longer names.
-        self._condition.retain(
-            filter(None, (defs.config_save_dir, defs.reload_check_config, defs.reload_file))
-        )
+        flag_file = self._flag_file if defs.reload_file == "" else defs.reload_file  # "": the default path
+        self._condition.retain(filter(None, (defs.config_save_dir, defs.reload_check_config, flag_file)))
         if (directory := defs.config_save_dir) is not None:
             save = partial(_save_copy, directory, as_utf8(write(config)))
             text = f"Unable to save a copy of the configuration in {directory}"

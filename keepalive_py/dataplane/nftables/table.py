@@ -47,6 +47,7 @@ from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
+from keepalive_py.system import log
 
 FEATURE: Final = "NAT by nftables"
 MAX_ATTEMPTS: Final = 3  # for listings of sets that the kernel resizes at the same time
@@ -190,6 +191,8 @@ class ServiceTable(NamedTable):
         except KernelError as error:
             # Halving does not help if the cached contents are stale. `change` then reads and tries again.
             is_stale = error.errno != errno.EMSGSIZE and self._is_cache_stale()
+            if not batch:  # no service gets this error
+                log.event(f"nftables: the shared rules keep their former form until the next change: {error}")
             if len(batch) <= 1 or is_stale:
                 return {key: error for key, _ in batch}
             middle = len(batch) // 2

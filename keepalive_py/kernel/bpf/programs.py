@@ -125,7 +125,9 @@ def load(
                 name, KINDS[name].program, KINDS[name].attach, code, content["license"]
             )
     except OSError as error:
-        LoadedPrograms(programs, maps).close()
+        # The reused maps still belong to the programs that run.
+        created = {name: each for name, each in maps.items() if each is not (existing or {}).get(name)}
+        LoadedPrograms(programs, created).close()
         raise explain(f"load the eBPF programs {file}", error) from error
     return LoadedPrograms(programs, maps)
 

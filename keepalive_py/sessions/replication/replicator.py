@@ -144,7 +144,7 @@ class Replicator:
     | a member comes or goes, or `start_over` is called | True | infinite |
     | a comparison begins, as a full copy | False | unchanged |
     | it ends, there was a buddy, and no further full copy is due | False | now |
-    | any comparison fails, and is repeated after 1 s | True | unchanged |
+    | any comparison fails, and is repeated after 1 s | True | infinite |
     | refused copies are sent again | unchanged | now, unless it is infinite |
 
     The buddy has all copies if it has answered a recent ping that was sent after `_full_copy_at`, and no
@@ -544,6 +544,7 @@ class Replicator:
                     "copies_missing", "cannot copy the connections", "", str(error), "see the log"
                 )
                 self._copy_condition.report(problem, f"Session replication: {error}; trying again")
+                self._full_copy_at = math.inf
                 await asyncio.sleep(1)
                 self._needs_full_copy = True
                 self._recipients |= recipients

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import errno
 import json
 import shlex
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
+from urllib.parse import parse_qs
 
 import pytest
 from daemon_rig import Announced, Rig, Start, virtual_server
 from lab.needs import ISOLATION
 
 from keepalive_py import __version__
+from keepalive_py.cli.client import Client, NotAnswered
+from keepalive_py.cli.commands.daemon.events import follow
 from keepalive_py.cli.ctl import main
 from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.client_address.flavours import wanted
@@ -346,3 +351,21 @@ async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask) 
     assert kept.startswith(f"but this still holds: {A}: drained, by ")
     assert kept.endswith(": deployment")
     assert f"this replaces: {A}: drained, by " in (await ask("weight", A, "3"))[1]
+
+
+@pytest.mark.parametrize("kind", ["größe", "a b&c", "\udcff"])
+async def test_any_kind_of_event_can_be_followed(kind, monkeypatch):
+    client = Client("absent")
+    monkeypatch.setattr(client, "open", Mock(side_effect=NotAnswered))
+    follow(client, argparse.Namespace(kind=kind), "", None)
+    _, resource = client.open.call_args.args
+    assert parse_qs(resource.encode("ascii").partition(b"?")[2].decode(), errors="surrogateescape") == {
+        "kind": [kind]
+    }
+
+
+async def test_a_teams_uptime_ignores_steps_of_the_clock(rig, monkeypatch):
+    later = time.time() + 10**6
+    monkeypatch.setattr(time, "time", lambda: later)
+    status = rig.runtime.backend.create_team_backend(frozenset({"shop"})).status()
+    assert status["uptime_seconds"] < 10**5

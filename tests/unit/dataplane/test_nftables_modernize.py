@@ -4,6 +4,8 @@ import errno
 from ipaddress import IPv4Address
 from unittest import mock
 
+from structlog.testing import capture_logs
+
 from keepalive_py.dataplane.nftables import services
 from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.kernel import nft_socket
@@ -26,7 +28,9 @@ def test_a_refused_frame_is_tried_once_and_updated_by_the_next_change(monkeypatc
     table.contents.services[key] = services.place(entry, number=0)
     table.contents.has_shortcuts = False
 
-    table.modernize()
+    with capture_logs() as lines:
+        table.modernize()
+    assert "shared rules" in lines[0]["event"]
     assert (send.call_count, table.contents.has_shortcuts) == (1, False)
 
     send.return_value = 0

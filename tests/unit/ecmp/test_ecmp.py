@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from keepalive_py.cli import ctl
 from keepalive_py.ecmp import linux, tables
 from keepalive_py.ecmp.flow import Flow, NextHop
 from keepalive_py.ecmp.shares import METHODS, chooser, flows, move, shares
@@ -80,3 +81,9 @@ def test_a_resilient_table_changes_no_more_than_it_must(before: list[str], after
     # The buckets of removed next hops, and those that new ones need.
     joined = sum(new.count(name) for name in after if name not in before)
     assert moved <= max(gone, joined) + len(after)
+
+
+def test_a_flow_is_shown_with_its_node_after_a_change(capsys) -> None:
+    asked = [f"--flow=198.51.100.7:{port},192.0.2.1:80" for port in range(1000, 1020)]
+    assert ctl.main(["ecmp", "a", "b", "--seed", "1", "--leave", "b", "--join", "c", *asked]) == 0
+    assert {line.split()[-1] for line in capsys.readouterr().out.splitlines()} == {"a", "c"}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import struct
 from base64 import b64decode
+from unittest.mock import Mock
 
 import pytest
 
@@ -53,3 +54,14 @@ def test_errors_say_what_to_do() -> None:
     error = programs.explain("load", refused)
     assert isinstance(error, KernelError)
     assert error.hint == "the verifier says: R1 unbounded memory access"
+
+
+def test_a_failed_load_closes_only_the_maps_that_it_has_created(monkeypatch) -> None:
+    (reused, definition), *others = programs.compiled()["toa_read"]["maps"].items()
+    old, created = Mock(shape=tuple(definition[:3]), descriptor=7), Mock(descriptor=8)
+    monkeypatch.setattr(programs, "_raise_memory_limit", Mock())
+    monkeypatch.setattr(programs.syscall, "create_map", Mock(return_value=created))
+    monkeypatch.setattr(programs.syscall, "load_program", Mock(side_effect=OSError(errno.EINVAL, "")))
+    with pytest.raises((KernelError, FeatureMissing)):
+        programs.load("toa_read", {reused: old})
+    assert (old.close.call_count, created.close.call_count) == (0, len(others))

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
+from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument, with_query
 from keepalive_py.cli.commands import Command, examples, json_argument
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.language.spelling import nearest
@@ -76,11 +76,11 @@ def explain_none(client: Client, kind: str) -> str:
 
 def follow(client: Client, args: argparse.Namespace, last_id: str, paint: Colorizer) -> str:
     """Print events until the stream breaks. Return the id of the last one."""
-    query = f"?kind={args.kind}" if args.kind else ""
+    resource = with_query("/v1/events", {"kind": args.kind or None})
     client.timeout = STREAM_TIMEOUT
     try:
         header = {"Last-Event-ID": last_id} if last_id else {}
-        with client.open("GET", f"/v1/events{query}", header=header) as response:
+        with client.open("GET", resource, header=header) as response:
             for event_id, event in messages(line.decode("utf-8", "replace") for line in response):
                 last_id = event_id or last_id  # the notice about missed events has no id
                 show(event, args.json, paint)
