@@ -226,12 +226,12 @@ def _service_block(service: Found, check: str | None) -> str:
     lines = [f"virtual_server {service.head} {{"]
     if service.family is not None:
         lines.append(f"    ip_family {service.family}")
-    lines.append(f"    lvs_sched {service.scheduler}")
+    lines.append(f"    lb_algo {service.scheduler}")
     lines += [f"    {flag}" for flag in service.flags]
     methods = {real.forwarding for real in service.reals}
     # The service gets the method that all its servers share, or else NAT. Servers that differ name their own.
     common = next(iter(methods)) if len(methods) == 1 else "NAT"
-    lines.append(f"    lvs_method {common}")
+    lines.append(f"    lb_kind {common}")
     if service.engine:
         lines.append(f"    persistence_engine {service.engine}")
     if service.persistence:

@@ -60,7 +60,7 @@ def test_tokens(encoding, tmp_path):
 def test_a_rule_without_a_method_is_direct_routing(encoding, tmp_path, capsys):
     (tmp_path / "rules").write_text(RULES.replace("\n", "\r"), encoding)
     assert main(["config", "import", "--from", str(tmp_path / "rules")]) == 0
-    assert "lvs_method DR" in capsys.readouterr().out
+    assert "lb_kind DR" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("words", ["'rr }'", "rr -b 'include x'", "“rr”"])
