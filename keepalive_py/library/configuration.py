@@ -13,8 +13,9 @@ from collections.abc import Callable, Iterable, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, field
-from typing import Any, Literal, NoReturn
+from typing import Any, NoReturn
 
+from keepalive_py.cli.editing.findings import Finding, finding_of
 from keepalive_py.cli.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
 from keepalive_py.cli.reading import with_checkout
 from keepalive_py.cli.reports import Change, changes_between, errors_of, warnings_of
@@ -146,22 +147,6 @@ def _only_names(config: Config) -> Config:
     return Config(groups=dict(config.groups), virtual_servers=services)
 
 
-@dataclass(frozen=True, kw_only=True)
-class Finding:
-    """A setting that is probably wrong, or an error in a file that was loaded with `strict=False`."""
-
-    severity: Literal["warning", "error"]
-    code: str
-    summary: str
-    notes: tuple[str, ...]
-    file: str | None
-    line: int | None
-
-    def __str__(self) -> str:
-        where = "" if self.file is None else f"{self.file}:{self.line}: "
-        return f"{where}{self.severity}[{self.code}]: {self.summary}"
-
-
 def options_for(
     path: FilePath,
     values: FilePath | None,
@@ -284,14 +269,4 @@ def lint(configuration: Configuration) -> list[Finding]:
     """Return what `keepalive-ctl config lint` finds."""
     readings = configuration._loaded
     diagnostics = (*errors_of(readings.nodes), *warnings_of(readings.validated))
-    return [
-        Finding(
-            severity="error" if diagnostic.severity is Severity.ERROR else "warning",
-            code=diagnostic.code,
-            summary=diagnostic.summary,
-            notes=diagnostic.notes,
-            file=None if diagnostic.subject is None else diagnostic.subject.file,
-            line=None if diagnostic.subject is None else diagnostic.subject.line,
-        )
-        for diagnostic in diagnostics
-    ]
+    return list(map(finding_of, diagnostics))

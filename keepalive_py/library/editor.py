@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
+from functools import partial
+from typing import Self
 
-from keepalive_py.cli.editing.keywords import set_keyword, unset_keyword
-from keepalive_py.cli.editing.servers import add_server, remove_server
+from keepalive_py.cli.editing.additions import add
+from keepalive_py.cli.editing.findings import Finding, finding_of
+from keepalive_py.cli.editing.keywords import unset_keyword
+from keepalive_py.cli.editing.lock import EditLock
+from keepalive_py.cli.editing.servers import add_server_for_all_nodes, remove_server, set_keyword_or_servers
 from keepalive_py.cli.editing.services import add_service, remove_service
 from keepalive_py.cli.editing.session import Session
 from keepalive_py.cli.editing.values import Value
 from keepalive_py.cli.reports import Change
-from keepalive_py.library.configuration import FilePath, options_for
+from keepalive_py.dataclasses import replace
+from keepalive_py.library.configuration import Configuration, FilePath, configuration_of, options_for
 
 __all__ = ["Editor"]
 
@@ -20,6 +27,9 @@ class Editor:
 
     Each method that makes a change returns False if the files have that change already. If the change cannot
     be made, it raises EditError, and the earlier changes stay.
+
+    In a `with` block, the editor waits for other edits, excludes them, and works on the files as they are
+    then. It saves at the end of the block, unless that raises an exception.
 
     The arguments are those of `load`. Keywords that keepalived does not know go into the side file
     (`extra_file`), so that keepalived can still read the main file. With `extensions_in_main`, they go into
@@ -35,9 +45,29 @@ class Editor:
         installed_includes: bool = False,
         extensions_in_main: bool = False,
     ) -> None:
-        options = options_for(path, values, extra_file, config_id=None, installed_includes=installed_includes)
+        self._options = options_for(
+            path, values, extra_file, config_id=None, installed_includes=installed_includes
+        )
+        self._lock = EditLock(self._options)
+        self._read = partial(Session, self._options, extensions_in_main=extensions_in_main, lock=self._lock)
         # With `@ID` lines, each node reads the files differently. So `apply` runs an edit for each node.
-        self._session = Session(options, extensions_in_main=extensions_in_main)
+        self._session = self._read()
+
+    def __enter__(self) -> Self:
+        """Raises EditError if other edits take more than a minute."""
+        with ExitStack() as stack:
+            stack.enter_context(self._lock)
+            if self._session.is_outdated:
+                self._session = self._read()
+            stack.pop_all()  # `__exit__` releases the lock
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *details: object) -> None:
+        try:
+            if kind is None:
+                self.save()
+        finally:
+            self._lock.__exit__()
 
     def add_server(
         self,
@@ -48,9 +78,9 @@ class Editor:
         settings: Mapping[str, Value] | None = None,
     ) -> bool:
         """Add a real server to `service`, or as a copy of the server `like` to each service that has
-        `like`.
+        `like`. Without `like`, it gets the port and the checks that all other servers of the service share.
         """
-        return self._session.apply(lambda node: add_server(node, server, service, like, settings or {}))
+        return add_server_for_all_nodes(self._session, server, service, like, settings or {})
 
     def remove_server(self, server: str, *, service: str | None = None) -> bool:
         """Remove a real server from `service`, or from all services."""
@@ -76,12 +106,47 @@ class Editor:
         self, keyword: str, value: Value = True, *, service: str | None = None, server: str | None = None
     ) -> bool:
         """Set a keyword of a service, of a real server, or else of the top level. A path such as
-        `HTTP_GET/url/path` leads into their blocks. A list gives a keyword several words."""
-        return self._session.apply(lambda node: set_keyword(node, keyword, value, service, server))
+        `HTTP_GET/url/path` leads into their blocks. A list gives a keyword several words. For a list in
+        the file, such as `virtual_ipaddress` or the `real_server`s of a service, it has all entries."""
+        return self._session.apply(lambda node: set_keyword_or_servers(node, keyword, value, service, server))
 
-    def unset(self, keyword: str, *, service: str | None = None, server: str | None = None) -> bool:
-        """Remove a keyword, or a block such as a health check."""
-        return self._session.apply(lambda node: unset_keyword(node, keyword, service, server))
+    def add(
+        self,
+        keyword: str,
+        value: Value | None = None,
+        *,
+        like: str | None = None,
+        settings: Mapping[str, Value] | None = None,
+        service: str | None = None,
+        server: str | None = None,
+    ) -> bool:
+        """Add the entry `value` to a list. Or add a block such as `vrrp_script alive`, with `settings`, and
+        perhaps as a copy of the block with the name `like`."""
+        return self._session.apply(
+            lambda node: add(node, keyword, value, like, settings or {}, service, server)
+        )
+
+    def unset(
+        self,
+        keyword: str,
+        value: Value | None = None,
+        *,
+        service: str | None = None,
+        server: str | None = None,
+    ) -> bool:
+        """Remove a keyword, or a block such as a health check. With `value`, remove only that entry of a
+        list."""
+        return self._session.apply(lambda node: unset_keyword(node, keyword, service, server, value))
+
+    def configuration(self, *, config_id: str | None = None) -> Configuration:
+        """Return what `load` with `strict=False` would give if the changes were saved."""
+        options = replace(self._options, config_id=config_id)
+        return configuration_of(options, self._session.reader(), strict=False)
+
+    def findings(self) -> list[Finding]:
+        """Return where the calls since the last `save` may do less than you mean, including the findings of
+        `lint` that they add. Raises EditError if the result is invalid."""
+        return list(map(finding_of, self._session.findings()))
 
     def diff(self) -> str:
         """Return the unsaved changes of the texts as a unified diff, without secrets."""

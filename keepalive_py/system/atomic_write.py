@@ -28,6 +28,7 @@ from typing import Final, NamedTuple, TextIO
 from keepalive_py.system.linux import IS_LINUX
 
 __all__ = [
+    "OWNER_NOT_KEPT",
     "ForeignFile",
     "append_text",
     "attributes_of",
@@ -49,6 +50,7 @@ PATH_FLAGS: Final = (os.O_PATH if IS_LINUX else os.O_RDONLY) | os.O_NOFOLLOW | o
 # Errors of open(2) for a file of another user (fs.protected_regular), a directory, a link, a FIFO.
 FOREIGN_FILE_ERRORS: Final = frozenset({errno.EACCES, errno.EISDIR, errno.ELOOP, errno.ENXIO})
 SHARED: Final = "in a directory that others can write to"
+OWNER_NOT_KEPT: Final = "its owner and group cannot be kept"
 ACCESS_ACL: Final = "system.posix_acl_access"
 CONTENT_HASHES: Final = ("security.ima", "security.evm")  # attributes that would be wrong for another content
 # The event of `sys.audit` for each write, with the whole path. Python's own audit events show only the last
@@ -182,6 +184,15 @@ def _set_attributes(descriptor: int, attributes: Mapping[str, bytes]) -> None:
             raise OSError(error.errno, f"its attribute {name} cannot be kept ({error.strerror})") from None
 
 
+def _set_owner(descriptor: int, user: int, group: int) -> None:
+    try:
+        os.fchown(descriptor, user, group)
+    except OSError as error:
+        raise OSError(
+            error.errno, f"{OWNER_NOT_KEPT} (user {user}, group {group}: {error.strerror})"
+        ) from None
+
+
 def write_atomic(
     path: str,
     content: bytes,
@@ -212,7 +223,7 @@ def write_atomic(
                     _set_attributes(descriptor, attributes)
                 os.fchmod(descriptor, mode)  # before fchown: afterwards it would need CAP_FOWNER
                 if owner is not None:
-                    os.fchown(descriptor, *owner)
+                    _set_owner(descriptor, *owner)
                 if durable:
                     os.fsync(descriptor)
                 # Rename before closing. Some readers wait for the close event of inotify(7) under the final

@@ -9,6 +9,15 @@ includes, one-line blocks, comments, no last line end), and makes one edit. Then
 - the removal of an addition restores the bytes;
 - keepalived (KEEPALIVED, or the one on the PATH) accepts the result if it accepted the input.
 
+Two of five seeds edit VRRP and lists instead (`edits_vrrp`), up to three times. keepalived's dump of the
+result must equal that of a file generated with the changes. That needs the right to create namespaces.
+
+For both kinds:
+
+- an edit that reports no change in meaning has made none, by the library's views and by the dump;
+- writing back values of `settings` changes no meaning;
+- one `Editor` gives the same bytes for several edits as a new one for each.
+
 A refusal must leave the files as they were. In the files of our own generator, which have no mistakes, only a
 value that the syntax cannot hold, or a line of a shared include, may be refused. The output counts refusals.
 
@@ -33,9 +42,13 @@ from pathlib import Path
 import config_corpus
 
 from keepalive_py.library import Change, ConfigError, Configuration, EditError, Editor, diff, load
+from lab import edits_vrrp
+from lab.edits_dump import blocks_of, dump_of
+from lab.edits_values import meaning_of, settings_of
 from lab.generated_files import files as generated
 
 ROOT = Path(__file__).parents[2]
+HIDDEN = "********"
 SIDE_FILE = "keepalive_py.conf"
 NEW_SERVER, NEW_SERVICE = "10.77.0.7", "192.0.2.177"
 TEXT_PARTS = (
@@ -104,11 +117,13 @@ def source(rng: random.Random) -> tuple[str, str]:
     )
 
 
-def restyled(text: str, rng: random.Random) -> dict[str, str]:
+def restyled(
+    text: str, rng: random.Random, included: tuple[str, ...] = ("real_server", "virtual_server")
+) -> dict[str, str]:
     """Return files with the same meaning, by their names."""
     files = {"keepalived.conf": text}
     if rng.random() < 0.4:
-        files = with_includes(text, rng.choice(("real_server", "virtual_server")), rng)
+        files = with_includes(text, rng.choice(included), rng)
     unit, newline = rng.choice(("", " ", "    ", "\t")), rng.choice(("\n", "\n", "\r\n"))
     styles = [style for style in (with_comments, with_joined_lines, with_braces_below) if rng.random() < 0.4]
     for name, content in files.items():
@@ -128,7 +143,7 @@ def with_includes(text: str, keyword: str, rng: random.Random) -> dict[str, str]
     lines, main, files = text.splitlines(keepends=True), [], {}
     while lines:
         length = 1
-        if re.match(rf"\s*{keyword} [^#!]*\{{\s*$", lines[0]) and rng.random() < 0.6:
+        if re.match(rf"\s*{keyword} [^#!]*?\{{\s*$", lines[0]) and rng.random() < 0.6:
             length = next((index for index, depth in enumerate(depths(lines), 1) if depth <= 0), 1)
         block, lines = lines[:length], lines[length:]
         if length > 1:
@@ -229,7 +244,15 @@ def add_server(service, server, rng):
     def holds(configuration):
         new = server_in(configuration, service, NEW_SERVER, server.port)
         if like is None:
-            return not new.checks and weight in (None, new.weight)
+            pool = [
+                [check.kind for check in each.checks] for each in service.real_servers if not each.is_backup
+            ]
+            kinds = [check.kind for check in new.checks]
+            asks_another = {each.settings.get("connect_ip") for each in new.checks} & {
+                each.address for each in service.real_servers
+            }
+            follows_pool = all(sorted(each) == sorted(kinds) for each in pool) and not asks_another
+            return (follows_pool or not kinds) and weight in (None, new.weight)
         kinds = [[each.kind for each in one.checks] for one in (new, server)]
         asks_original = any(each.settings.get("connect_ip") == server.address for each in new.checks)
         return new.weight == (weight or server.weight) and kinds[0] == kinds[1] and not asks_original
@@ -430,14 +453,108 @@ def is_accepted(file: Path) -> bool:
     return subprocess.run(command, capture_output=True, timeout=60).returncode == 0
 
 
+def write(files: dict[str, str], directory: Path) -> Path:
+    """Write the files, and return the main one."""
+    for name, content in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content.encode("utf-8", "surrogateescape"))
+    return directory / "keepalived.conf"
+
+
+def copy_of(files: dict[str, bytes], directory: Path) -> Path:
+    return write(
+        {name: content.decode("utf-8", "surrogateescape") for name, content in files.items()}, directory
+    )
+
+
+def write_back(main: Path, rng: random.Random, most: int) -> list[str]:
+    """Set some of the values that `settings` has, and save. No meaning may change."""
+    old = load(main, strict=False)
+    settings = list(settings_of(old))
+    editor = Editor(main, extensions_in_main=True)
+    counts = []
+    for path, value, target in rng.sample(settings, min(most, len(settings))):
+        try:
+            editor.set(path, value, **target)
+        except EditError as error:
+            # Only a secret, or the way in which the file is written, can be in the way.
+            if HIDDEN not in repr(value) and not re.search(r"\.conf:\d+", str(error)):
+                raise
+        else:
+            assert HIDDEN not in repr(value), path
+            counts.append("values written back")
+    assert editor.changes() == [], editor.diff()
+    assert meaning_of(editor.configuration()) == meaning_of(old), editor.diff()
+    editor.save()
+    return counts
+
+
+def assert_same_in_one_editor(files: dict[str, bytes], makers: list[Callable[[Editor], bool]]) -> None:
+    """An `Editor` updates what it has read after each call, and must come to the same as a new one."""
+    results = []
+    for is_renewed in (False, True):
+        with tempfile.TemporaryDirectory() as directory:
+            main = copy_of(files, Path(directory))
+            editor = Editor(main)
+            for make in makers:
+                make(editor)
+                if is_renewed:
+                    editor.save()
+                    editor = Editor(main)
+            editor.save()
+            results.append(snapshot(Path(directory)))
+    assert results[0] == results[1]
+
+
+def play_vrrp(seed: int, directory: Path) -> list[str]:
+    """Make the edits of a seed in a file with VRRP, and return what to count. Raises AssertionError."""
+    rng = random.Random(seed)
+    model = edits_vrrp.Model(rng)
+    included = ("vrrp_instance", "virtual_ipaddress", "vrrp_script")
+    main = write(restyled(edits_vrrp.text_of(model.tree), rng, included), directory)
+    first, dump = snapshot(directory), dump_of(main)
+    counts, makers = [], []
+    for _ in range(rng.randint(1, 3)):
+        edit, before, old = model.edit(), snapshot(directory), load(main)
+        editor = Editor(main)
+        edit.make(editor)
+        predicted = editor.changes()
+        editor.save()
+        after, old_dump, dump = snapshot(directory), dump, dump_of(main)
+        with tempfile.TemporaryDirectory() as other:
+            expected = dump_of(write({"keepalived.conf": edits_vrrp.text_of(model.tree)}, Path(other)))
+        assert dump is not None
+        assert blocks_of(dump) == blocks_of(expected), (edit.name, set(dump) ^ set(expected))
+        assert diff(old, load(main)) == predicted
+        assert predicted or dump == old_dump, f"{edit.name} reports no change, but has made one"
+        assert not edit.make(Editor(main)), f"{edit.name} changes the files again"
+        if edit.undo:
+            with tempfile.TemporaryDirectory() as other:
+                with Editor(copy_of(after, Path(other))) as editor:
+                    edit.undo(editor)
+                assert snapshot(Path(other)) == before, (
+                    f"the removal does not restore the bytes after {edit.name}"
+                )
+            counts.append("restored")
+        makers.append(edit.make)
+        counts += [
+            "edits",
+            edit.name,
+            "compared with keepalived's dump",
+            *([] if predicted else ["without a change"]),
+        ]
+    assert_same_in_one_editor(first, makers)
+    counts += write_back(main, rng, most=40)
+    assert dump_of(main) == dump, "writing back the settings has changed keepalived's dump"
+    return counts
+
+
 def play(seed: int, directory: Path) -> list[str]:
-    """Make the edit of a seed, and return what to count. Raises AssertionError."""
+    """Make the edit of a seed in a virtual server, and return what to count. Raises AssertionError."""
     rng = random.Random(seed)
     kind, text = source(rng)
-    for name, content in restyled(text, rng).items():
-        (directory / name).parent.mkdir(exist_ok=True)
-        (directory / name).write_bytes(content.encode("utf-8", "surrogateescape"))
-    main, before = directory / "keepalived.conf", snapshot(directory)
+    main = write(restyled(text, rng), directory)
+    before = snapshot(directory)
     try:
         old = load(main, strict=False)
     except ConfigError:
@@ -460,6 +577,7 @@ def play(seed: int, directory: Path) -> list[str]:
     new, after = load(main, strict=False), snapshot(directory)
     changes = diff(old, new)
     assert changes == predicted
+    assert changes or meaning_of(old) == meaning_of(new), f"{edit.name} reports no change, but has made one"
     assert all(map(edit.is_intended, changes)), (edit.name, changes)
     assert edit.holds(new), edit.name
     for name, content in before.items():
@@ -478,7 +596,8 @@ def play(seed: int, directory: Path) -> list[str]:
         assert not re.search(b"(?m)^[^#]", restored.pop(SIDE_FILE, b"").strip())
         assert restored == before, f"the removal does not restore the bytes after {edit.name}"
         counts.append("restored")
-    return counts
+        assert_same_in_one_editor(before, [edit.make, edit.undo, edit.make])
+    return counts + write_back(main, rng, most=15)
 
 
 def reason_of(error: EditError) -> str:
@@ -494,13 +613,16 @@ def is_new(edit: Edit, before: dict[str, bytes], after: dict[str, bytes]) -> boo
     )
 
 
-def run(edits: int, first_seed: int = 0) -> Counter[str]:
-    """Play seeds until so many edits were made."""
+def run(
+    edits: int, first_seed: int = 0, players: tuple[Callable[[int, Path], list[str]], ...] = ()
+) -> Counter[str]:
+    """Play seeds until so many edits were made. The `players` take turns."""
+    players = players or (play, play_vrrp, play, play_vrrp, play)
     counts: Counter[str] = Counter()
     for seed in itertools.count(first_seed):
         with tempfile.TemporaryDirectory() as directory:
             try:
-                counts.update(play(seed, Path(directory)))
+                counts.update(players[seed % len(players)](seed, Path(directory)))
             except Exception as error:
                 error.add_note(f"python -m lab.edits 1 --seed {seed}\n{snapshot(Path(directory))}")
                 raise

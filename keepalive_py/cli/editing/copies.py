@@ -27,7 +27,7 @@ from keepalive_py.cli.editing.errors import EditError
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import SERVER_KEYWORDS
+from keepalive_py.cli.editing.server_index import SERVER_KEYWORDS
 
 __all__ = ["copy_of"]
 

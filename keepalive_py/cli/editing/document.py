@@ -1,8 +1,8 @@
 """The text of one configuration file, and insertions and removals that keep its style. Pure.
 
-Nothing is changed here: each method returns a `Splice`, and `spliced` applies these. A logical line is a
-setting or a brace as the parser sees it, and a physical line may hold several of them. An `Entry` is a
-logical line together with the block that it opens, if any.
+A method for an edit returns a `Splice`, and `spliced` applies these. A logical line is a setting or a brace
+as the parser sees it, and a physical line may hold several of them. An `Entry` is a logical line together
+with the block that it opens, if any.
 
 A removal takes exactly what an insertion at that position adds, so the two together restore the bytes.
 """
@@ -16,6 +16,7 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 
 __all__ = ["Document", "NewLine", "Splice", "nested", "spliced"]
@@ -62,21 +63,48 @@ def spliced(text: str, splices: Iterable[Splice]) -> str:
 
 
 class Document:
-    """A file's text, with its indentation and line ends. Positions are indexes of `text`."""
+    """A file's text, with its indentation and line ends. Positions are indexes of `text`.
+
+    A physical line keeps the number under which it was read, also if `replace_lines` has moved it. So the
+    entries of the other lines stay valid. `present_number` gives the number that a reader would count.
+    """
 
     def __init__(self, file: str, text: str) -> None:
         self.file = file
         self.text = text
+        # For each line by number: its start, and how many of `_shifts` that includes.
+        self._starts = [0, *accumulate(len(line) + 1 for line in text.split("\n"))]
+        self._shifts_included = [0] * len(self._starts)
+        self._shifts: list[tuple[int, int]] = []  # from which position on the text has moved, and how far
 
-    @cached_property
-    def _line_starts(self) -> list[int]:
-        return [0, *accumulate(len(line) + 1 for line in self.text.split("\n"))]
+    def start_of_physical_line(self, number: int) -> int:
+        index = number - 1
+        start = self._starts[index]
+        for position, distance in self._shifts[self._shifts_included[index] :]:
+            if start >= position:
+                start += distance
+        self._starts[index] = start
+        self._shifts_included[index] = len(self._shifts)
+        return start
+
+    def present_number(self, number: int) -> int:
+        return self.text.count("\n", 0, self.start_of_physical_line(number)) + 1 if self._shifts else number
+
+    def replace_lines(self, start: int, end: int, text: str) -> int:
+        """Replace whole physical lines. The new ones get unused numbers; return the first of these."""
+        self.text = self.text[:start] + text + self.text[end:]
+        self._shifts.append((end, len(text) - (end - start)))
+        first_number = len(self._starts) + 1
+        starts = list(accumulate((len(line) + 1 for line in text.split("\n")), initial=start))
+        self._starts += starts
+        self._shifts_included += [len(self._shifts)] * len(starts)
+        return first_number
 
     def start_of(self, line: LogicalLine) -> int:
-        return self._line_starts[line.span.line - 1] + line.span.column - 1
+        return self.start_of_physical_line(line.span.line) + line.span.column - 1
 
     def end_of(self, line: LogicalLine) -> int:
-        return self._line_starts[line.span.line - 1] + line.span.end_column - 1
+        return self.start_of_physical_line(line.span.line) + line.span.end_column - 1
 
     def text_of(self, entry: Entry) -> str:
         return self.text[self.start_of(entry.line) : self.end_of(entry.last_line)]
@@ -108,6 +136,20 @@ class Document:
         if prefix_text.strip(BLANKS):
             return self._insert_within_line(start_of_blanks, indent, lines)
         return self._insert_lines(start_of_blanks, indent, lines)
+
+    def replace(self, line: LogicalLine, texts: Sequence[str]) -> Splice:
+        """Replace a logical line by one or more."""
+        start = self.start_of(line)
+        indent = self.indent_of(line) + ("" if self.starts_line(line) else self.indent_unit)
+        text = (self._newline_near(start) + indent).join(texts)
+        return Splice(self.file, start, self.end_of(line), f"{text} " if line.cut_text else text)
+
+    def insert_above(self, span: Span, lines: Sequence[NewLine]) -> Splice:
+        """Insert above a line of the top level, and above the comments that stand directly over it."""
+        position = self.start_of_physical_line(span.line)
+        while position and (above := self.line_prefix(position - 1)).lstrip(BLANKS).startswith(("#", "!")):
+            position -= len(above) + 1
+        return self._insert_lines(position, "", lines)
 
     def append(self, lines: Sequence[NewLine]) -> Splice:
         return self._insert_lines(len(self.text), "", lines)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from keepalive_py.errors import KeepaliveError
 
-__all__ = ["EditError", "FilesChanged", "UnknownTarget"]
+__all__ = ["EditError", "FilesChanged", "NodesDisagree", "UnknownTarget"]
 
 
 class EditError(KeepaliveError):
@@ -17,3 +17,7 @@ class UnknownTarget(EditError, LookupError):
 
 class FilesChanged(EditError):
     """Another program has changed a file since it was read."""
+
+
+class NodesDisagree(EditError):
+    """The edit would give a node that shares the files something else than it has asked for."""

@@ -16,13 +16,15 @@ keywords that keepalived does not know. Its `shared` entries are side blocks tha
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.cli.editing.scopes import Scope, declaration
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Lines
@@ -34,6 +36,11 @@ OWN_OPERATIONS: Final = {
     "real_server": "select it as the server, or add or remove the server",
     "backup_real_server": "select it as the server, or add or remove the server",
 }
+COUNTER: Final = re.compile(r"\d|(?<![A-Za-z])[A-Za-z](?![A-Za-z])")
+
+
+class Ambiguous(EditError):
+    """A step selects several blocks."""
 
 
 class Matches(NamedTuple):
@@ -61,18 +68,43 @@ def declarations(grammar: Grammar, steps: Sequence[str]) -> list[Keyword]:
             raise EditError(f"`{name}` cannot be in the path of a keyword: {OWN_OPERATIONS[keyword.name]}")
         if rest and not isinstance(keyword.kind, Block | Lines):
             raise EditError(f"give the value of `{name}` apart from the keyword")
+        _require_selector(keyword, step)
         keywords.append(keyword)
     return keywords
 
 
-def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
+def _require_selector(keyword: Keyword, step: str) -> None:
+    """Refuse a step whose words after the keyword cannot select a block."""
+    selector = step.split()[1:]
+    if not selector and step != step.rstrip() and isinstance(keyword.kind, Block | Lines):
+        # An empty variable leaves this, and the step would then select every such block.
+        raise EditError(f"the name or number after `{keyword.name}` is empty")
+    is_number = len(selector) == 1 and re.fullmatch("0*[1-9][0-9]{0,8}", selector[0])
+    if selector and not takes_name(keyword) and not is_number:
+        if isinstance(keyword.kind, Lines):
+            raise EditError(
+                f"give the entry of `{keyword.name}` apart from the path, as an argument of its own"
+            )
+        raise EditError(f"`{keyword.name}` has no name: only its number can follow, as in `{keyword.name} 2`")
+
+
+def misspelling_of(name: str, known: Iterable[str]) -> str | None:
+    """Return the known name that an unknown one is probably a typo of, rather than something removed before.
+
+    Names that differ only in digits or in a letter that stands alone, as `web1` and `web2` or `VI_A` and
+    `VI_B`, do not count.
+    """
+    return nearest(name, [other for other in known if COUNTER.sub("", other) != COUNTER.sub("", name)])
+
+
+def is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
     """Tell whether an entry sets this keyword, also under an alias or a deprecated name."""
     declared = grammar.find(entry.keyword)
     # `deprecated` has the name of the keyword to use instead.
     return declared is not None and keyword.name in (declared.name, declared.deprecated)
 
 
-def _takes_name(keyword: Keyword) -> bool:
+def takes_name(keyword: Keyword) -> bool:
     """Tell whether the keyword opens a block with a name, as in `vrrp_instance web {`."""
     return getattr(keyword.kind, "head", None) is not None
 
@@ -84,12 +116,12 @@ def find_entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> M
     because a change there would affect that service too.
     """
     selector = step.split()[1:]  # the words of the block's name, or its number
-    has_name = _takes_name(keyword)
+    has_name = takes_name(keyword)
 
     def matching(blocks: list[Entry]) -> list[Entry]:
         entries = []
         for block in blocks:
-            entries += [child for child in block.children if _is_keyword(scope.grammar, child, keyword)]
+            entries += [child for child in block.children if is_keyword(scope.grammar, child, keyword)]
         if not has_name:
             return entries
         return [entry for entry in entries if entry.line.texts[1 : len(selector) + 1] == selector]
@@ -102,7 +134,7 @@ def find_entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> M
         for entry in (*main, *side):
             layout.require_braces(entry, scope.grammar)
     if selector and not has_name:
-        return _select_by_number(main, side, selector[0])
+        return _select_by_number(main, side, int(selector[0]))
     return Matches(main, side)
 
 
@@ -116,9 +148,8 @@ def _refuse_shared(layout: Layout, keyword: Keyword, shared: list[Entry]) -> Non
             )
 
 
-def _select_by_number(main: list[Entry], side: list[Entry], word: str) -> Matches:
-    """Select the block with the number `word`. Blocks count from 1, those of the main file first."""
-    number = int(word) if word.isdecimal() else 0
+def _select_by_number(main: list[Entry], side: list[Entry], number: int) -> Matches:
+    """Select the block with this number. Blocks count from 1, those of the main file first."""
     chosen = [*main, *side][number - 1 : number]  # empty if there is no such block
     return Matches([entry for entry in main if entry in chosen], [entry for entry in side if entry in chosen])
 
@@ -131,7 +162,7 @@ def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> S
     if len(entries) > 1 and not keyword.kind.merged:
         positions = ", ".join(layout.position(entry.line.span) for entry in entries)
         choice = f"{keyword.name} 1" if keyword.kind.head is None else entries[0].line.raw
-        raise EditError(f"`{step}` is ambiguous ({positions}): name one, as in `{choice}`")
+        raise Ambiguous(f"`{step}` is ambiguous ({positions}): name one, as in `{choice}`")
     # The side file can add to a top-level block only if repeated blocks are merged, as for `global_defs`.
     # `side_head` is the line that would open the block there, or "" if that is impossible.
     side_head = keyword.name if keyword.kind.merged and scope.parent is None else ""
@@ -153,7 +184,17 @@ def descend(
 
 def refuse_creating_named_block(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
     """Refuse to create a missing block that has a name or number: that is more likely a typo."""
-    if len(step.split()) > 1 or _takes_name(keyword):
+    if len(step.split()) > 1 or takes_name(keyword):
         raise UnknownTarget(
             f"{layout.position(scope.first.line.span)}: there is no `{step}` in {scope.grammar.title}"
         )
+
+
+def refuse_misspelt_name(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
+    """For a step that selects nothing, raise UnknownTarget if a block has a similar name."""
+    if takes_name(keyword) and len(step.split()) > 1:
+        names = [
+            entry.line.text(1) or "" for entry in find_entries(layout, scope, keyword, keyword.name).both
+        ]
+        if meant := misspelling_of(" ".join(step.split()[1:]), names):
+            raise UnknownTarget(f"{layout.main.file} has no `{step}`: did you mean `{keyword.name} {meant}`?")

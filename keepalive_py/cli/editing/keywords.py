@@ -22,49 +22,129 @@ of the blocks that are missing below it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
-from itertools import takewhile
+import contextlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import count
 from typing import Final
 
+from keepalive_py.cli.editing import lists
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
+from keepalive_py.cli.editing.effects import ambiguity, lines_that_remain, lines_with_precedence
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
 from keepalive_py.cli.editing.keyword_paths import (
+    Ambiguous,
     declarations,
     descend,
     find_entries,
     refuse_creating_named_block,
+    refuse_misspelt_name,
 )
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import Scope, declaration, select_servers, select_services, top_scope
+from keepalive_py.cli.editing.placement import extension_error, insert
+from keepalive_py.cli.editing.scopes import Scope, declaration, select_scopes
 from keepalive_py.cli.editing.session import Node
-from keepalive_py.cli.editing.values import Value, is_off, line_for
+from keepalive_py.cli.editing.values import Arguments, Request, is_default, is_off, lines_for
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import BadValue, Keyword
+from keepalive_py.config.language.suggestions import OBSOLETE
+from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
-from keepalive_py.config.schema.value_types import Block, Lines
+from keepalive_py.config.schema.value_types import Block, Ignored, Lines
 
-__all__ = ["Settings", "overridden_by", "require_settings", "set_in", "set_keyword", "unset_keyword"]
+__all__ = [
+    "Settings",
+    "overridden_by",
+    "require_settings",
+    "set_in",
+    "set_keyword",
+    "unset_keyword",
+    "watch_effect",
+]
 
-Settings = Mapping[str, Value]
+Settings = Mapping[str, Request]
 
 FULLNAT: Final = ("FNAT", "FULLNAT")
 
 
-def set_keyword(node: Node, path: str, value: Value, service: str | None, server: str | None) -> None:
+def set_keyword(node: Node, path: str, value: Request, service: str | None, server: str | None) -> None:
     layout = node.layout
-    node.apply(set_in(layout, _scopes(layout, service, server), path, value))
+    scopes = select_scopes(layout, service, server)
+    for scope in scopes:
+        # Whoever names one entry rarely means to remove all others.
+        if isinstance(value, str | Arguments):
+            lists.refuse_dropping_entries(layout, scope, path, value)
+    try:
+        node.apply(set_in(layout, scopes, path, value))
+    except Ambiguous as error:
+        # A script may give a new server a check that it has got from its pool already, with further URLs.
+        if not all(_has_in_some_block(layout, scope, path, value) for scope in scopes):
+            raise
+        finding = ambiguity(error)
+        node.remarks.append(lambda _: [finding])
+    watch_effect(node, path, service, server)
 
 
-def unset_keyword(node: Node, path: str, service: str | None, server: str | None) -> None:
+def watch_effect(node: Node, path: str, service: str | None, server: str | None) -> None:
+    """Have the findings say if another line keeps the one at `path` from taking effect."""
+    node.remarks.append(lambda layout: lines_with_precedence(layout, path, service, server))
+
+
+def unset_keyword(
+    node: Node, path: str, service: str | None, server: str | None, entry: Request | None = None
+) -> None:
+    """Remove a keyword or block, or only one `entry` of a list."""
     layout = node.layout
     splices = []
-    for scope in _scopes(layout, service, server):
-        splices += _unset(layout, scope, path)
+    for scope in select_scopes(layout, service, server):
+        inner_path, value = path, entry
+        if entry is not None:
+            inner_path, value = lists.split_name(scope.grammar, path, entry)
+        if value is not None:
+            splices += lists.remove_entries(layout, scope, inner_path, value)
+        elif (unknown := _unknown_lines(layout, scope, path)) is not None:
+            splices += map(layout.remove, unknown)
+        else:
+            splices += _unset(layout, scope, inner_path)
     node.apply(splices)
+    if entry is None:
+        node.remarks.append(lambda layout: lines_that_remain(layout, path, service, server))
 
 
-def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Value) -> list[Splice]:
+def _unknown_lines(layout: Layout, scope: Scope, path: str) -> list[Entry] | None:
+    """Return the lines of a keyword that its block does not accept, such as the obsolete `nat_mask`.
+
+    Return None if it is accepted, or if nothing shows that it is more than a typo of the request.
+    """
+    *steps, name = path.split("/")
+    keywords = declarations(scope.grammar, steps)
+    if not all(isinstance(keyword.kind, Block) for keyword in keywords):
+        return None
+    grammar = scope.grammar
+    for keyword in keywords:
+        grammar = grammar.inner(keyword)
+    if grammar.find(name.strip().partition(" ")[0]) is not None:
+        return None
+    inner, missing = descend(layout, scope, [*steps, name], [*keywords, Keyword(name, Ignored())])
+    lines = [] if missing else [entry for block in (*inner.main, *inner.side) for entry in block.named(name)]
+    lines = [entry for entry in lines if not entry.is_block]
+    return lines if lines or name in OBSOLETE else None
+
+
+def _has_in_some_block(layout: Layout, scope: Scope, path: str, value: Request) -> bool:
+    """Tell whether an ambiguous path has this value already, with some numbers for its blocks."""
+    steps = path.split("/")
+    with contextlib.suppress(Ambiguous):
+        return not _set(layout, scope, path, value)
+    index = next((index for index, step in enumerate(steps[:-1]) if " " not in step), None)
+    with contextlib.suppress(UnknownTarget):  # the block with the next number is missing
+        for number in count(1) if index is not None else ():
+            numbered = [f"{step} {number}" if at == index else step for at, step in enumerate(steps)]
+            if _has_in_some_block(layout, scope, "/".join(numbered), value):
+                return True
+    return False
+
+
+def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Request) -> list[Splice]:
     return [splice for scope in scopes for splice in _set(layout, scope, path, value)]
 
 
@@ -93,23 +173,17 @@ def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry
 def require_settings(layout: Layout, scope: Scope, settings: Settings) -> None:
     """Raise EditError unless an existing block already has these settings.
 
-    A request to add a block that exists succeeds only if it would change nothing.
+    A request to add a block that exists succeeds only if it would change nothing. But a block that has no
+    part in the side file may lack what belongs there: an earlier run may have been killed between the files.
     """
+    may_lack_side_part = bool(scope.main and scope.side_head and not scope.side and not scope.shared)
     for path, value in settings.items():
         needed_splices = _set(layout, scope, path, value)
-        if needed_splices:
+        if any(splice.file != layout.side.file or not may_lack_side_part for splice in needed_splices):
             where = layout.position(scope.first.line.span)
             raise EditError(
                 f"{where}: `{scope.first.line.raw}` exists with another `{path}`: set that instead"
             )
-
-
-def _scopes(layout: Layout, service: str | None, server: str | None) -> list[Scope]:
-    if server is not None:
-        return [block.scope for block in select_servers(layout, service, server)]
-    if service is not None:
-        return [block.scope for block in select_services(layout, service)]
-    return [top_scope(layout)]
 
 
 def _unset(layout: Layout, scope: Scope, path: str) -> list[Splice]:
@@ -119,64 +193,69 @@ def _unset(layout: Layout, scope: Scope, path: str) -> list[Splice]:
     if missing_blocks:
         return []
     main, side = find_entries(layout, scope, keywords[-1], steps[-1])
+    if not main and not side:
+        refuse_misspelt_name(layout, scope, keywords[-1], steps[-1])
     return [*map(layout.remove, main), *(scope.remove_from_side(layout, entry) for entry in side)]
 
 
-def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
+def _set(layout: Layout, scope: Scope, path: str, value: Request) -> list[Splice]:
     """Return the splices that give the keyword at `path` this value; none if it has the value already."""
     steps = path.split("/")
     keywords = declarations(scope.grammar, steps)
     keyword = keywords[-1]
-    if isinstance(keyword.kind, Lines):
-        raise EditError(f"`{keyword.name}` is a list of lines: edit it by hand")
     if is_off(keyword, value):
         return _unset(layout, scope, path)
-    line = line_for(keyword, value, layout.defined)  # refuses a value that would be read as a variable
+    if isinstance(keyword.kind, Lines):
+        return lists.replace_entries(layout, scope, path, value)
+    try:
+        lines = lines_for(keyword, value, layout.defined)  # refuses a value that would be read as a variable
+    except EditError:
+        if is_default(keyword, value):  # no line can say it, as for `persistence_timeout 0`
+            return _unset(layout, scope, path)
+        raise
+    if successor := _successor(scope.grammar, keywords):
+        return _set(layout, scope, "/".join([*steps[:-1], successor]), value)
     scope, missing_blocks = descend(layout, scope, steps, keywords)
     if not missing_blocks and (existing := find_entries(layout, scope, keyword, steps[-1]).both):
-        return _change(layout, scope, keyword, line, existing)
-    # The line does not exist. Build it, and wrap it in the blocks of the path that are missing too.
-    lines = [NewLine(line.raw)]
+        return (
+            [] if isinstance(keyword.kind, Block) else list(_change(layout, scope, keyword, lines, existing))
+        )
+    new_lines = [NewLine(line.raw) for line in lines]
     if isinstance(keyword.kind, Block):
         refuse_creating_named_block(layout, scope, keyword, steps[-1])
-        lines = nested(keyword.name, [])
-    for missing in reversed(missing_blocks):
-        lines = nested(missing.name, lines)
+        new_lines = nested(keyword.name, [])
     new_keywords = [*missing_blocks, keyword]
-    # `since` is "ours" for a keyword that keepalived does not know.
-    is_extension = any(declared.since == "ours" for declared in new_keywords)
-    if scope.main and not is_extension:
-        _refuse_fullnat_in_main(layout, scope.first, keyword, line)
-    return [_insert(layout, scope, new_keywords[0], lines, is_extension)]
+    if scope.main and all(declared.since != "ours" for declared in new_keywords):
+        _refuse_fullnat_in_main(layout, scope.first, keyword, lines[0])
+    return [insert(layout, scope, new_keywords, new_lines)]
+
+
+def _successor(grammar: Grammar, keywords: Sequence[Keyword]) -> str | None:
+    """Return the present name of the last keyword of a path, if it is deprecated and has one."""
+    for keyword in keywords[:-1]:
+        grammar = grammar.inner(keyword)
+    return keywords[-1].deprecated if grammar.find(keywords[-1].deprecated) else None
 
 
 def _change(
-    layout: Layout, scope: Scope, keyword: Keyword, line: LogicalLine, entries: Sequence[Entry]
-) -> list[Splice]:
-    """Give the first of the existing `entries` the value of `line`, and remove the others.
-
-    Nothing changes if the keyword is a block, or has this value already.
-    """
-    # For `lb_kind` only the last entry counts: FNAT in the side file overrides the main file's method.
-    effective = entries[-1:] if keyword.name == "lb_kind" else entries
-    # The lines of a `repeated` keyword add up, so several of them never equal the one new line.
-    is_single = len(entries) == 1 or not keyword.repeated
-    if isinstance(keyword.kind, Block):
-        return []
-    if is_single and all(_has_value(keyword, entry, line) for entry in effective):
-        return []
-    first, *others = entries
-    layout.require_editable_line(first.line)
-    if first.parent in scope.main:
-        _refuse_fullnat_in_main(layout, first, keyword, line)
-    return [_with_value(layout, scope.grammar, first, keyword, line), *map(layout.remove, others)]
-
-
-def _has_value(keyword: Keyword, entry: Entry, line: LogicalLine) -> bool:
-    try:
-        return bool(keyword.kind.parse(entry.line) == keyword.kind.parse(line))
-    except BadValue:
-        return False
+    layout: Layout, scope: Scope, keyword: Keyword, lines: Sequence[LogicalLine], entries: Sequence[Entry]
+) -> Iterator[Splice]:
+    """Give the first of the existing `entries` the values of `lines`, and remove the others."""
+    if not keyword.repeated:
+        # For `lb_kind` only the last entry counts: FNAT in the side file overrides the main file's method.
+        effective = entries[-1:] if keyword.name == "lb_kind" else entries
+        if all(lists.has_value(keyword, entry, lines[0]) for entry in effective):
+            return
+    for entry, line in zip(entries, lines, strict=False):
+        if not keyword.repeated or not lists.has_value(keyword, entry, line):
+            layout.require_editable_line(entry.line)
+            if entry.parent in scope.main:
+                _refuse_fullnat_in_main(layout, entry, keyword, line)
+            yield _with_value(layout, scope.grammar, entry, keyword, line)
+    yield from map(layout.remove, entries[len(lines) :])
+    if further := lines[len(entries) :]:
+        layout.require_editable_line(entries[-1].line)
+        yield layout.insert_after(entries[-1], [NewLine(line.raw) for line in further])
 
 
 def _with_value(
@@ -209,55 +288,4 @@ def _with_value(
 def _refuse_fullnat_in_main(layout: Layout, near: Entry, keyword: Keyword, line: LogicalLine) -> None:
     """Refuse to write FULLNAT, which keepalived does not know, into the main file."""
     if keyword.into == "forwarding" and line.text(1) in FULLNAT and not layout.extensions_in_main:
-        raise _extension_error(layout, near, line.raw)
-
-
-def _extension_error(layout: Layout, near: Entry, text: str) -> EditError:
-    return EditError(
-        f"{layout.position(near.line.span)}: keepalived could no longer read this file with `{text}` here: "
-        "accept that with --extensions-in-main, or `extensions_in_main=True`"
-    )
-
-
-def _insert(
-    layout: Layout, scope: Scope, keyword: Keyword, lines: Sequence[NewLine], is_extension: bool
-) -> Splice:
-    """Return the splice that inserts new lines into a block, or into its part in the side file.
-
-    Extensions go into the side file, so that keepalived can still read the main file.
-    """
-    if is_extension and scope.main and not layout.extensions_in_main:
-        if scope.parent is not None and not scope.side_head:  # the side file cannot extend this block
-            raise _extension_error(layout, scope.first, keyword.name)
-        return scope.add_to_side(layout, lines)
-    block = (scope.main or scope.side)[-1]
-    is_new_block = len(lines) > 1
-    is_top_level = block.parent is None
-    if is_new_block or is_top_level:
-        return layout.insert_last(block, lines)
-    anchor = _anchor(layout, block, keyword)
-    if anchor is not None:
-        return layout.insert_after(anchor, lines)
-    assert block.opening is not None
-    document = layout.document(block.opening.span.file)
-    # `trailing_comment` is None only if more code follows on the line.
-    brace_ends_line = document.trailing_comment(document.end_of(block.opening)) is not None
-    # Insert at the top if the `{` ends an editable line. The forwarding method has to go there in any case,
-    # because it applies only to the servers below it.
-    has_room_at_top = brace_ends_line and not layout.why_not_editable(block.opening)
-    if has_room_at_top or keyword.into == "forwarding":
-        return layout.insert_first(block, lines)
-    return layout.insert_last(block, lines)
-
-
-def _anchor(layout: Layout, block: Entry, keyword: Keyword) -> Entry | None:
-    """Return the entry after which a new keyword is inserted, or None.
-
-    That is the keyword which the new one refines, as `sorry_server_inhibit` follows `sorry_server`. Otherwise
-    it is the last line above the inner blocks.
-    """
-    candidates = [entry for entry in block.children if keyword.name.startswith(f"{entry.keyword}_")]
-    if not candidates:
-        candidates = list(takewhile(lambda entry: not entry.is_block, block.children))
-    editable = [entry for entry in candidates if entry.file == block.file and layout.is_editable(entry)]
-    return editable[-1] if editable else None
+        raise extension_error(layout, near, line.raw)

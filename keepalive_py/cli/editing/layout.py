@@ -12,12 +12,16 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from itertools import pairwise
+from typing import Any, Final, TypeVar
 
 from keepalive_py.cli.editing.document import Document, NewLine, Splice
 from keepalive_py.cli.editing.errors import EditError
 from keepalive_py.cli.editing.outline import Entry, outline
+from keepalive_py.cli.editing.refresh import NeedsRereading, Refreshed, refresh
+from keepalive_py.cli.editing.server_index import SERVER_KEYWORDS, ServerIndex
 from keepalive_py.cli.editing.storage import NodeFiles
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
@@ -25,6 +29,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.preprocess.line_reader import LineReader
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Ignored, Lines
+from keepalive_py.dataclasses import replace
 
 __all__ = ["Layout"]
 
@@ -34,6 +39,10 @@ CONDITION: Final = re.compile(r"(?:^|[{}])\s*(@\S*)")
 SEQUENCE: Final = re.compile(r"(~(?:SEQx?|LST))\b")
 REFERENCE: Final = re.compile(r"\$\{?(\w+)")
 DEFINITION: Final = re.compile(r"^[ \t]*(?:@\S+[ \t]+)?(\$\w+)=", re.MULTILINE)
+# Each splice slows the look-up of a position. After so many, it is faster to read the files again.
+MAX_REFRESHES: Final = 500
+
+T = TypeVar("T")
 
 
 class Layout:
@@ -41,7 +50,9 @@ class Layout:
 
     `main` and `side` are the top levels of the main file and of the side file, which has the keywords that
     keepalived does not know. With `extensions_in_main`, such keywords may be written to the main file.
-    `config` supplies the members of groups. A layout is valid only until one of the texts changes.
+    `config` supplies the members of groups. After a change of the texts, a layout needs `follow`.
+
+    `service_cache` is for what depends only on the services' heads and own settings.
     """
 
     def __init__(self, files: NodeFiles, config: Config, *, extensions_in_main: bool) -> None:
@@ -51,6 +62,10 @@ class Layout:
         self._files = files
         self._include_counts: Counter[str] = Counter()  # how often each file is included, by real path
         self._documents: dict[str, Document] = {}
+        self._refreshes = 0
+        self._verified: set[Entry] = set()  # the blocks that have passed `require_braces`
+        self._remembered: dict[Entry, dict[object, Any]] = {}
+        self.service_cache: dict[str | None, Any] = {}
         self.main = self._outline(files.main)
         self.side = self._outline(files.side)
 
@@ -66,10 +81,75 @@ class Layout:
             self._documents[file] = Document(file, self._files.text(file))
         return self._documents[file]
 
+    def place(self, span: Span) -> Span:
+        """Return the position that a user sees. For a rendered text, that is the position in its template."""
+        if span.file in self._documents:
+            span = replace(span, line=self._documents[span.file].present_number(span.line))
+        return self._files.original_span(span)
+
     def position(self, span: Span) -> str:
-        """Return "FILE:LINE" for a message. For a rendered text, that is the position in its template."""
-        original = self._files.original_span(span)
-        return f"{original.file}:{original.line}"
+        """Return "FILE:LINE" for a message."""
+        place = self.place(span)
+        return f"{place.file}:{place.line}"
+
+    @cached_property
+    def servers(self) -> ServerIndex:
+        return ServerIndex([*self.main.named("virtual_server"), *self.side.named("virtual_server")])
+
+    def remembered(self, entry: Entry, compute: Callable[[Entry], T]) -> T:
+        """Return `compute(entry)`, which is called again only after a change within the entry."""
+        results = self._remembered.setdefault(entry, {})
+        if compute not in results:
+            results[compute] = compute(entry)
+        result: T = results[compute]
+        return result
+
+    # Changes of the texts.
+
+    def follow(self, splices: Sequence[Splice]) -> None:
+        """Update the layout for splices that were made from it. Raises NeedsRereading."""
+        self._refreshes += len(splices)
+        ordered = sorted(dict.fromkeys(splices), key=lambda splice: (splice.file, splice.start))
+        overlap = any(one.file == other.file and one.end > other.start for one, other in pairwise(ordered))
+        if overlap or self._refreshes > MAX_REFRESHES:
+            raise NeedsRereading
+        for splice in reversed(ordered):  # from the end, so that the positions of the others stay valid
+            if splice.file not in self._first_entries:
+                raise NeedsRereading
+            first = self._first_entries[splice.file]
+            self._forget(refresh(first, self._documents[splice.file], splice, self._files.read_options))
+
+    @cached_property
+    def _first_entries(self) -> dict[str, Entry]:
+        """The first entry of each file. Only its parent and origin are used, so it may since have gone."""
+        tops = (self.main, self.side)
+        has_includes = self._include_counts.keys() - {self._files.identity(top.file) for top in tops}
+        first: dict[str, Entry] = {}
+        for top in tops:
+            for entry in top.descendants() if has_includes else top.children[:1]:
+                first.setdefault(entry.file, entry)
+        return first
+
+    def _forget(self, change: Refreshed) -> None:
+        """Drop or update what was computed from the entries that have changed."""
+        block, old, new = change
+        outer: Entry | None = block
+        while outer is not None:
+            self._verified.discard(outer)
+            self._remembered.pop(outer, None)
+            outer = outer.parent
+        if block.parent is None:
+            self.service_cache.clear()
+            vars(self).pop("servers", None)
+        elif block.keyword == "virtual_server" and block.parent.parent is None:
+            # The first server decides the address family of a firewall mark.
+            if block.line.text(1) == "fwmark" or any(
+                each.keyword not in SERVER_KEYWORDS for each in old + new
+            ):
+                self.service_cache.clear()
+            if "servers" in vars(self):
+                self.servers.remove(block, old)
+                self.servers.add(block, new)
 
     # Which lines may be changed.
 
@@ -125,6 +205,8 @@ class Layout:
         `outer` is the grammar of the enclosing block. The outline follows the braces alone, whereas the
         parser follows the keywords. If they disagree, an edit would land in another block than it seems to.
         """
+        if entry in self._verified:
+            return
         keyword = outer.find(entry.keyword)
         kind = None if keyword is None else keyword.kind
         needs_braces = isinstance(kind, Block | Lines)
@@ -137,6 +219,7 @@ class Layout:
             inner = outer.inner(keyword)
             for child in entry.children:
                 self.require_braces(child, inner)
+            self._verified.add(entry)
 
     def _wrong_braces(self, entry: Entry) -> EditError:
         return EditError(
@@ -171,6 +254,19 @@ class Layout:
             raise EditError(f"{self.position(block.closing.span)}: this `{block.keyword}` {reason}")
         document = self.document(block.closing.span.file)
         return document.insert_before(block.closing, self._inner_indent(block, block.closing), lines)
+
+    def insert_above(self, entry: Entry, lines: Sequence[NewLine]) -> Splice:
+        """Insert above an entry of the top level. If its line is not editable, go above its `include`."""
+        span = entry.line.span
+        if self.why_not_editable(entry.line) and span.origin.included_from is not None:
+            span = span.origin.included_from
+        document = self.document(span.file)
+        before = document.text[document.start_of_physical_line(span.line) :][: span.column - 1]
+        if self._files.is_rendered(span.file):
+            raise EditError(f"{self.position(span)}: the new block belongs here: edit this template")
+        if "}" in before:
+            raise EditError(f"{self.position(span)}: the new block belongs here: break this line at the `}}`")
+        return document.insert_above(span, lines)
 
     def _append(self, top: Entry, lines: Sequence[NewLine]) -> Splice:
         if self._files.is_rendered(top.file):

@@ -18,6 +18,7 @@ one block:
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
@@ -29,20 +30,20 @@ from keepalive_py.cli.editing.document import NewLine, Splice, nested
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.cli.editing.server_index import SERVER_KEYWORDS, ServerIndex, value_of
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.build import language
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.config.schema.declarations import UNSET, BadValue, Keyword, Kind
+from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.daemon.status.selection import is_server, is_service, parse_name
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint, Family, Protocol
 
 METHOD_KEYWORDS: Final = ("lb_kind", "lvs_method")
-SERVER_KEYWORDS: Final = ("real_server", "backup_real_server")
 
 
 @cache
@@ -117,6 +118,12 @@ def _has_comment(layout: Layout, block: Entry) -> bool:
 def declaration(grammar: Grammar, name: str) -> Keyword:
     keyword = grammar.find(name)
     if keyword is None:
+        # What follows the first word may be a secret, as in `password=hunter2`, and is not repeated.
+        name, *rest = re.split(r"[^\w-]", name, maxsplit=1)
+        if rest and grammar.find(name):
+            raise EditError(f"give the value of `{name}` apart from the keyword")
+        if not name:
+            raise EditError(f"a keyword of {grammar.title} is missing in the path")
         suggestion = nearest(name, grammar.current_names)
         hint = f"did you mean `{suggestion}`?" if suggestion else f"see `keepalive-ctl config keyword {name}`"
         raise EditError(f"`{name}` is not a keyword of {grammar.title}: {hint}")
@@ -138,6 +145,7 @@ class ServiceBlock:
     head: Service
     protocol: Protocol | None
     scope: Scope
+    index: ServerIndex
 
     @property
     def key(self) -> tuple[Service, Protocol]:
@@ -153,14 +161,6 @@ class ServerBlock:
     scope: Scope
 
 
-def _value(kind: Kind, entry: Entry) -> object:
-    """Return the value that the parser takes from a line: for an invalid one, its substitute, or None."""
-    try:
-        return kind.parse(entry.line)
-    except BadValue as bad:
-        return None if bad.used is UNSET else bad.used
-
-
 def _protocol(entry: Entry) -> Protocol | None:
     """Return the value of the last valid `protocol` line in a service's block, or None."""
     words = [(child.line.text(1) or "").upper() for child in entry.named("protocol")]
@@ -170,7 +170,7 @@ def _protocol(entry: Entry) -> Protocol | None:
 def _service_entries(top: Entry) -> Iterator[tuple[Entry, Service]]:
     """Yield each `virtual_server` block with its parsed head, unless that is invalid."""
     for entry in top.named("virtual_server"):
-        head = _value(ServiceHead(), entry)
+        head = value_of(ServiceHead(), entry)
         if isinstance(head, Service):
             yield entry, head
 
@@ -187,6 +187,13 @@ def all_services(layout: Layout) -> list[ServiceBlock]:
     A side block extends each main block with the same head, or only the one with its `protocol` if it has
     that line. A side block that extends none is a service of its own.
     """
+    if None not in layout.service_cache:
+        layout.service_cache[None] = _read_services(layout)
+    services: list[ServiceBlock] = layout.service_cache[None]
+    return services
+
+
+def _read_services(layout: Layout) -> list[ServiceBlock]:
     top = top_scope(layout)
     grammar = inner_grammar(top_grammar(), "virtual_server")
     blocks = [
@@ -208,12 +215,14 @@ def all_services(layout: Layout) -> list[ServiceBlock]:
     group_uses: Counter[str | None] = Counter()
     services = []
     for head, protocol, scope in blocks:
-        services.append(_service_block(head, protocol, scope, group_uses[head.group]))
+        services.append(_service_block(head, protocol, scope, group_uses[head.group], layout.servers))
         group_uses[head.group] += 1
     return services
 
 
-def _service_block(head: Service, protocol: Protocol | None, scope: Scope, group_index: int) -> ServiceBlock:
+def _service_block(
+    head: Service, protocol: Protocol | None, scope: Scope, group_index: int, index: ServerIndex
+) -> ServiceBlock:
     names = []
     for entry in (*scope.main, *scope.side):
         names += [child.line.text(1) for child in entry.named("name")]
@@ -230,7 +239,7 @@ def _service_block(head: Service, protocol: Protocol | None, scope: Scope, group
     scope.side_head = f"virtual_server {ServiceHead().write(head)}"
     if protocol is not None and head.fwmark is None:
         scope.side_lines = (NewLine(f"protocol {protocol.name}"),)
-    return ServiceBlock(vs, head, protocol, scope)
+    return ServiceBlock(vs, head, protocol, scope, index)
 
 
 def _family(scope: Scope) -> Family:
@@ -249,22 +258,23 @@ def _family(scope: Scope) -> Family:
 def prepare_for_edit(
     layout: Layout, services: Sequence[ServiceBlock], chosen: list[ServiceBlock]
 ) -> list[ServiceBlock]:
-    """Prepare the `chosen` services for an edit, and return them.
+    """Return copies of the `chosen` services that are prepared for an edit.
 
     This checks their braces, and moves side entries that also extend another service to `shared`.
     """
     ids = set(map(id, chosen))
     used_by_others: set[Entry] = set()
-    for service in services:
-        if id(service) not in ids:
-            used_by_others.update(service.scope.side)
+    if any(service.scope.side for service in chosen):
+        used_by_others = {entry for other in services if id(other) not in ids for entry in other.scope.side}
+    prepared = []
     for service in chosen:
         scope = service.scope
         for entry in (*scope.main, *scope.side):
             layout.require_braces(entry, top_grammar())
-        scope.shared = [entry for entry in scope.side if entry in used_by_others]
-        scope.side = [entry for entry in scope.side if entry not in used_by_others]
-    return chosen
+        shared = [entry for entry in scope.side if entry in used_by_others]
+        own = [entry for entry in scope.side if entry not in used_by_others]
+        prepared.append(replace(service, scope=replace(scope, side=own, shared=shared)))
+    return prepared
 
 
 def select_services(layout: Layout, name: str | None, *, server: str | None = None) -> list[ServiceBlock]:
@@ -272,10 +282,18 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
     services = all_services(layout)
     if name is None:
         assert server is not None
+        blocks = layout.servers.at(parse_name(server).address).keys()
+        candidates = [
+            each
+            for each in services
+            if not (blocks.isdisjoint(each.scope.main) and blocks.isdisjoint(each.scope.side))
+        ]
         return prepare_for_edit(
-            layout, services, [service for service in services if find_servers([service], server)]
+            layout, services, [each for each in candidates if find_servers([each], server)]
         )
-    chosen = [service for service in services if is_service(service.vs, name)]
+    if name not in layout.service_cache:
+        layout.service_cache[name] = [service for service in services if is_service(service.vs, name)]
+    chosen = layout.service_cache[name]
     if not chosen:
         refuse_group_member(layout, name)
         known = [service.vs.name or str(service.vs.endpoint or vs_name(service.vs)) for service in services]
@@ -314,19 +332,21 @@ def servers_in(
     entries: Iterable[Entry], service: ServiceBlock, name: str
 ) -> Iterator[tuple[Entry, Endpoint]]:
     """Yield the real servers of these blocks that `name` selects. The default port is the service's."""
-    address = parse_name(name).address
-    # Parse only the lines that contain the IPv4 address, or for IPv6, which has several spellings, a colon.
-    spelling = str(address) if address is not None and address.version == 4 else ":"
+    by_block = service.index.at(parse_name(name).address)
     for block in entries:
-        for entry in block.named(*SERVER_KEYWORDS):
-            endpoint = _value(ServerHead(), entry) if spelling in entry.line.raw else None
-            if not isinstance(endpoint, Endpoint):
-                continue
-            if endpoint.port == 0 and service.head.endpoint is not None:
-                endpoint = Endpoint(endpoint.address, service.head.endpoint.port)
+        for entry in by_block.get(block, ()):
+            endpoint = endpoint_of(entry, service)
             is_named_directly = is_server(service.vs, endpoint, name)
             if is_named_directly or _is_named_by_service_port(entry, endpoint, service, name):
                 yield entry, endpoint
+
+
+def endpoint_of(server: Entry, service: ServiceBlock) -> Endpoint:
+    """Return the address and port of a server of the index. The default port is the service's."""
+    endpoint = service.index.endpoints[server]
+    if endpoint.port == 0 and service.head.endpoint is not None:
+        return Endpoint(endpoint.address, service.head.endpoint.port)
+    return endpoint
 
 
 def _is_named_by_service_port(entry: Entry, written: Endpoint, service: ServiceBlock, name: str) -> bool:
@@ -381,3 +401,12 @@ def select_servers(layout: Layout, service: str | None, server: str) -> list[Ser
         within = "" if service is None else f" in `{service}`"
         raise UnknownTarget(f"{layout.main.file} has no real server {server}{within}")
     return servers
+
+
+def select_scopes(layout: Layout, service: str | None, server: str | None) -> list[Scope]:
+    """Return the blocks in which a path begins: those of the server, of the service, or the top level."""
+    if server is not None:
+        return [block.scope for block in select_servers(layout, service, server)]
+    if service is not None:
+        return [block.scope for block in select_services(layout, service)]
+    return [top_scope(layout)]

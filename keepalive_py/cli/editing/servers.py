@@ -1,6 +1,6 @@
-"""The operations `config add-server` and `config remove-server`.
+"""The operations `config add-server`, `config remove-server` and `config set real_server`.
 
-A new server is an empty block, or with `like` a copy of another server's block. Its settings are applied
+A new server follows its pool (`pools`), or with `like` is a copy of another server. Its settings are applied
 afterwards, as by `config set`. Adding a server that exists with the same settings changes nothing.
 
 A `Node` is the files as one node reads them. Its `Layout` has them as trees of `Entry`: a line, with the
@@ -19,66 +19,109 @@ or server has three lists of entries:
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from keepalive_py.cli.editing.copies import copy_of
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_settings, set_in
+from keepalive_py.cli.editing.errors import EditError, NodesDisagree, UnknownTarget
+from keepalive_py.cli.editing.findings import note, warning
+from keepalive_py.cli.editing.keywords import (
+    Settings,
+    overridden_by,
+    require_settings,
+    set_in,
+    set_keyword,
+    watch_effect,
+)
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.cli.editing.pools import KINDS, Checks, Pool, check_kinds, lines_about_another_host
 from keepalive_py.cli.editing.scopes import (
     ServerBlock,
     ServiceBlock,
     all_services,
     find_servers,
-    prepare_for_edit,
     require_server_name,
     select_services,
     servers_in,
 )
-from keepalive_py.cli.editing.session import Node
+from keepalive_py.cli.editing.server_index import value_of
+from keepalive_py.cli.editing.session import Node, Session
+from keepalive_py.cli.editing.values import Arguments, Request
 from keepalive_py.config.blocks.real_server import ServerHead
+from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
 
-__all__ = ["add_server", "remove_server"]
+__all__ = [
+    "add_server",
+    "add_server_for_all_nodes",
+    "name_of",
+    "remove_server",
+    "replace_servers",
+    "set_keyword_or_servers",
+    "text_of_copy",
+]
 
 
 class Addition(NamedTuple):
     service: ServiceBlock
     endpoint: Endpoint  # of the new server
     original: ServerBlock | None = None  # the server to copy
+    checks: Checks = Checks()  # what it gets from its pool
 
 
-def add_server(node: Node, server: str, service: str | None, like: str | None, settings: Settings) -> None:
+def add_server_for_all_nodes(
+    session: Session, server: str, service: str | None, like: str | None, settings: Settings
+) -> bool:
+    """Add a real server. If nodes that share its file see different pools, it follows none of them."""
+    try:
+        return session.apply(lambda node: add_server(node, server, service, like, settings))
+    except NodesDisagree:
+        return session.apply(
+            lambda node: add_server(node, server, service, like, settings, follows_pool=False)
+        )
+
+
+def add_server(
+    node: Node,
+    server: str,
+    service: str | None,
+    like: str | None,
+    settings: Settings,
+    *,
+    follows_pool: bool = True,
+) -> None:
     """Add a real server in two phases: insert its blocks, and then apply each setting to the new blocks."""
-    for name in filter(None, (server, like)):
-        require_server_name(name)
+    require_server_name(server)
     layout = node.layout
-    if like:
+    if like is not None:
+        require_server_name(like)
         additions = _plan_copies(layout, server, service, like)
     elif service:
-        additions = [_plan_empty_server(layout, server, service)]
+        additions = [_plan_in_pool(node, server, service, settings, follows_pool=follows_pool)]
     else:
         raise EditError("name the service of the new server, or a server that it is like")
     splices: list[Splice] = []
-    added: set[tuple[object, Endpoint]] = set()
-    for block, endpoint, original in additions:
-        if existing := _existing_server(block, endpoint):
+    for block, endpoint, original, checks in additions:
+        existing = _existing_server(block, endpoint)
+        if existing:
             require_settings(layout, existing.scope, settings)  # raises EditError if it has other settings
-            continue
-        added.add((block.key, endpoint))
         if original:
-            splices += _insert_copies(layout, original, endpoint, settings)
-        else:
-            splices.append(_insert_empty(layout, block, endpoint))
+            # An earlier run may have been killed before it wrote the side file.
+            splices += _insert_copies(layout, original, endpoint, settings, with_main=not existing)
+        elif not existing:
+            splices += _insert_new(layout, block, endpoint, checks)
+    if like is not None:
+        _compare_with_original(node, additions, server, service, like)
     node.apply(splices)
-    if added:
-        _apply_settings(node, server, added, settings)
+    _apply_settings(node, server, {(each.service.key, each.endpoint) for each in additions}, settings)
+    for path in settings:
+        watch_effect(node, path, service, server)
 
 
 def _apply_settings(node: Node, server: str, added: set[tuple[object, Endpoint]], settings: Settings) -> None:
@@ -86,9 +129,7 @@ def _apply_settings(node: Node, server: str, added: set[tuple[object, Endpoint]]
     keys = {key for key, _ in added}
     for path, value in settings.items():
         layout = node.layout  # each change of the text needs a new layout
-        services = all_services(layout)
-        # This checks the braces of these services, and fills their `shared` lists.
-        chosen = prepare_for_edit(layout, services, [block for block in services if block.key in keys])
+        chosen = [block for block in select_services(layout, None, server=server) if block.key in keys]
         scopes = [
             new.scope for new in find_servers(chosen, server) if (new.service.key, new.endpoint) in added
         ]
@@ -115,19 +156,97 @@ def _endpoint(server: str, default_port: int) -> Endpoint:
     return Endpoint(wanted.address, wanted.port or default_port)
 
 
-def _plan_empty_server(layout: Layout, server: str, service: str) -> Addition:
-    """Return the addition of an empty server to the one service that `service` selects."""
+def _plan_in_pool(
+    node: Node, server: str, service: str, settings: Settings, *, follows_pool: bool
+) -> Addition:
+    """Return the addition of a server to the one service that `service` selects."""
+    layout = node.layout
     blocks = select_services(layout, service)
     if len({block.key for block in blocks}) > 1:
         names = ", ".join(vs_name(block.vs) for block in blocks)
         raise EditError(f"`{service}` selects several services: name one of {names}, or a server to copy")
     virtual = blocks[0].head.endpoint
-    endpoint = _endpoint(server, 0 if virtual is None else virtual.port)
+    default = _endpoint(server, 0 if virtual is None else virtual.port)
+    pool = Pool(layout, blocks)
+    has_port = bool(parse_name(server).port)
+    port = pool.port_of(default.address) if follows_pool and not has_port else None
+    endpoint = default if port is None else Endpoint(default.address, port)
     # The service may be written in several blocks. Use the one that has the server already, or else the last.
-    for block in blocks:
-        if _existing_server(block, endpoint):
-            return Addition(block, endpoint)
-    return Addition(blocks[-1], endpoint)
+    having = next((block for block in blocks if _existing_server(block, endpoint)), None)
+    if not pool:
+        return Addition(having or blocks[-1], endpoint)
+    if any(path.split("/")[0].strip().partition(" ")[0] in KINDS for path in settings):
+        checks = Checks()
+    elif endpoint.address in pool:
+        checks = Checks(obstacle="the service has its address already" if pool.has_checks else "")
+    else:
+        checks = pool.checks_for(endpoint) if follows_pool else Checks()
+    got = [f"the port {endpoint.port}"] if endpoint != default else []
+    got += [f"the check {kind}" for kind in checks.kinds]
+    has_other_ports = not has_port and pool.ports.keys() != {endpoint.port}
+    ports = ", ".join(map(str, sorted(pool.ports)))
+    advice = f"to copy another server, remove this one and add it with `--like {pool.example}`"
+
+    def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
+        if got and not having:
+            yield note("follows-pool", f"{endpoint} gets {' and '.join(got)} of the other servers", where)
+        if has_other_ports and not having:
+            summary = f"{endpoint} gets the port of its service, but the other servers have {ports}"
+            yield warning("differs-from-pool", summary, where, advice)
+        if checks.obstacle and not check_kinds(_parts(new)):
+            yield warning("differs-from-pool", f"{endpoint} gets no check: {checks.obstacle}", where, advice)
+
+    _remark_on(node, service, str(endpoint), remarks)
+    return Addition(having or blocks[-1], endpoint, checks=checks)
+
+
+def _parts(server: ServerBlock) -> list[Entry]:
+    return [*server.scope.main, *server.scope.side, *server.scope.shared]
+
+
+def _remark_on(
+    node: Node, service: str | None, server: str, remarks: Callable[[ServerBlock, Span], Iterator[Diagnostic]]
+) -> None:
+    """Have the findings include `remarks` on each server that these names select in the end."""
+
+    def remark(layout: Layout) -> Iterator[Diagnostic]:
+        with contextlib.suppress(EditError):  # a later operation has removed the service
+            for block in find_servers(select_services(layout, service, server=server), server):
+                yield from remarks(block, layout.place(block.scope.first.line.span))
+
+    node.remarks.append(remark)
+
+
+def _compare_with_original(
+    node: Node, additions: Sequence[Addition], server: str, service: str | None, like: str
+) -> None:
+    """Have the findings say if a copy tests its original, or if the server was there without its checks."""
+    originals = {(each.service.key, each.endpoint): each.original for each in additions if each.original}
+    kinds = {key: set(check_kinds(_parts(original))) for key, original in originals.items()}
+    targets = {
+        key: {line.line.raw for line in lines_about_another_host(_parts(original), original.endpoint.address)}
+        for key, original in originals.items()
+        if original.endpoint.address != key[1].address
+    }
+    existed = {
+        (each.service.key, each.endpoint)
+        for each in additions
+        if _existing_server(each.service, each.endpoint)
+    }
+
+    def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
+        key = new.service.key, new.endpoint
+        if key in existed and (lacking := kinds.get(key, set()) - set(check_kinds(_parts(new)))):
+            summary = f"{new.endpoint} exists already, without the {', '.join(sorted(lacking))} of {like}"
+            yield warning("not-copied", summary, where, "remove it, and add it again with --like")
+        for line in lines_about_another_host(_parts(new), new.endpoint.address):
+            if line.line.raw in targets.get(key, ()) and line.parent is not None:
+                summary = f"`{line.keyword}` is the same as for {like}, so both servers get the same result"
+                advice = f"if it names that server, set `{line.parent.keyword}/{line.keyword}` of the new one"
+                yield warning("names-original", summary, node.layout.place(line.line.span), advice)
+
+    if existed or any(targets.values()):
+        _remark_on(node, service, server, remarks)
 
 
 def _plan_copies(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
@@ -150,18 +269,28 @@ def _plan_copies(layout: Layout, server: str, service: str | None, like: str) ->
     return [Addition(block.service, _endpoint(server, block.endpoint.port), block) for block in originals]
 
 
-def _insert_empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
-    """Insert an empty server after the last one, also if that is in an included file."""
+def _insert_new(
+    layout: Layout, service: ServiceBlock, endpoint: Endpoint, checks: Checks
+) -> Iterator[Splice]:
+    """Insert a server after the last one, also if that is in an included file."""
     block = service.scope.first
-    lines = nested(f"real_server {ServerHead().write(endpoint)}", [])
+    head = f"real_server {ServerHead().write(endpoint)}"
+    lines = nested(head, checks.main)
     last = block.named("real_server")[-1:]
     if last and layout.is_editable(last[0]):
-        return layout.insert_after(last[0], lines)
-    return layout.insert_last(block, lines)
+        yield layout.insert_after(last[0], lines)
+    else:
+        yield layout.insert_last(block, lines)
+    if checks.side and not _has_side_block(service, endpoint):
+        yield service.scope.add_to_side(layout, nested(head, checks.side))
+
+
+def _has_side_block(service: ServiceBlock, endpoint: Endpoint) -> bool:
+    return any(servers_in((*service.scope.side, *service.scope.shared), service, str(endpoint)))
 
 
 def _insert_copies(
-    layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings
+    layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings, *, with_main: bool
 ) -> Iterator[Splice]:
     """Yield the splices that copy a server's parts in the main file and in the side file.
 
@@ -169,13 +298,12 @@ def _insert_copies(
     """
     scope = original.scope
     service = original.service
-    has_side_block = any(servers_in((*service.scope.side, *service.scope.shared), service, str(endpoint)))
     overridden = overridden_by(layout, scope, settings)  # the lines that `settings` will replace or remove
-    entries = scope.main[:1]
-    if not has_side_block:
+    entries = scope.main[:1] if with_main else []
+    if not _has_side_block(service, endpoint):
         entries += [*scope.side, *scope.shared]
     for entry in entries:
-        lines = [NewLine(_text_of_copy(layout, entry, original.endpoint, endpoint, overridden))]
+        lines = [NewLine(text_of_copy(layout, entry, original.endpoint, endpoint, overridden))]
         # A copy in the shared block would reach the other services too, so use this service's own block.
         if entry in scope.shared:
             yield service.scope.add_to_side(layout, lines)
@@ -183,7 +311,7 @@ def _insert_copies(
             yield layout.insert_after(entry, lines)
 
 
-def _text_of_copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
+def text_of_copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
     """Return the text of a server's copy, with the new address and port wherever the original has its own.
 
     Otherwise the copy's checks would still go to the original.
@@ -219,6 +347,76 @@ def remove_server(node: Node, server: str, service: str | None) -> None:
         splices += [outer.remove_from_side(layout, entry) for entry in block.scope.side]
         splices += map(layout.remove, _removable_shared_entries(layout, block, servers))
     node.apply(splices)
+    was_there = bool(servers)
+    node.remarks.append(lambda final: _what_stays(final, server, service, was_there=was_there))
+
+
+def _what_stays(layout: Layout, server: str, service: str | None, *, was_there: bool) -> Iterator[Diagnostic]:
+    """After a removal, say where the address is still a sorry server, or a server that was perhaps meant."""
+    address = parse_name(server).address
+    with contextlib.suppress(EditError):  # a later operation has removed the service
+        services = all_services(layout) if service is None else select_services(layout, service)
+        others = [] if was_there else find_servers(services, str(address))
+        if others and not find_servers(services, server):
+            summary = f"there is no real server {server}, but {others[0].endpoint} stays"
+            where = layout.place(others[0].scope.first.line.span)
+            yield warning(
+                "still-there", summary, where, f"to remove it, name {others[0].endpoint} or {address}"
+            )
+        for block in (entry for each in services for entry in (*each.scope.main, *each.scope.side)):
+            for line in layout.remembered(block, _sorry_servers):
+                if getattr(value_of(ServerHead(), line), "address", None) == address:
+                    summary = f"{address} stays as `sorry_server`"
+                    yield warning(
+                        "still-there", summary, layout.place(line.line.span), "set or unset that keyword"
+                    )
+
+
+def _sorry_servers(service: Entry) -> list[Entry]:
+    return service.named("sorry_server")
+
+
+def set_keyword_or_servers(
+    node: Node, path: str, value: Request, service: str | None, server: str | None
+) -> None:
+    """Do `config set`, for which the value of `real_server` is the list of a service's servers."""
+    if path != "real_server" or service is None or server is not None:
+        set_keyword(node, path, value, service, server)
+        return
+    servers = value.lines[-1] if isinstance(value, Arguments) else value
+    if not isinstance(servers, list | tuple) or not servers:
+        raise EditError("give a list of all real servers that the service shall have, at least one")
+    replace_servers(node, service, list(map(str, servers)))
+
+
+def replace_servers(node: Node, service: str, servers: Sequence[str]) -> None:
+    """Make `servers` the real servers of each service that `service` selects. Backup servers stay.
+
+    A new server is a copy of the first old one, if there is one.
+    """
+    for server in servers:
+        require_server_name(server)
+    for name in dict.fromkeys(map(name_of, select_services(node.layout, service))):
+        blocks = select_services(node.layout, name)
+        old = Pool(node.layout, blocks).endpoints
+        found = {server: [each.endpoint for each in find_servers(blocks, server)] for server in servers}
+        kept = {endpoint for endpoints in found.values() for endpoint in endpoints}
+        for server in (server for server, endpoints in found.items() if not endpoints):
+            add_server(node, server, name, _exact_name(old[0]) if old else None, {}, follows_pool=False)
+        for endpoint in old:
+            if endpoint not in kept:
+                remove_server(node, _exact_name(endpoint), name)
+
+
+def _exact_name(server: Endpoint) -> str:
+    return str(server) if server.port else str(server.address)
+
+
+def name_of(service: ServiceBlock) -> str:
+    """Return a name that selects only this service."""
+    if service.head.group is not None:
+        return f"group {service.head.group} {service.vs.protocol.name}"
+    return vs_name(service.vs)
 
 
 def _removable_shared_entries(

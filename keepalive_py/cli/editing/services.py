@@ -22,23 +22,24 @@ from typing import Final
 from keepalive_py.cli.editing.copies import copy_of
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_settings, set_in
+from keepalive_py.cli.editing.keyword_paths import misspelling_of
+from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_settings, set_in, watch_effect
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.cli.editing.scopes import (
     ServiceBlock,
     all_services,
+    endpoint_of,
     find_servers,
     prepare_for_edit,
     refuse_group_member,
     select_services,
 )
-from keepalive_py.cli.editing.servers import add_server, remove_server
+from keepalive_py.cli.editing.servers import name_of, replace_servers, text_of_copy
 from keepalive_py.cli.editing.session import Node
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import VirtualServerGroup
-from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Address, Endpoint, Protocol
@@ -63,7 +64,7 @@ def add_service(
     layout = node.layout
     if "protocol" in settings:
         raise EditError("give the protocol with the address, as in `UDP 192.0.2.10:53`")
-    original = _find_original(layout, head, protocol, like) if like else None
+    original = _find_original(layout, head, protocol, like) if like is not None else None
     if head.fwmark is not None:
         protocol = None  # the mark alone identifies such a service
     elif protocol is None:
@@ -74,19 +75,53 @@ def add_service(
             if not find_servers(existing, server):
                 where = layout.position(existing[0].scope.first.line.span)
                 raise EditError(f"{where}: {service} exists without {server}: add that server instead")
-        return
-    if head.group is None:
-        # Raises if the service of a group already has this address.
-        refuse_group_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
-    if original:
-        node.apply(list(_insert_copies(layout, original, head, protocol, settings)))
+        scope = existing[0].scope
+        # An earlier run may have been killed before it wrote the side file.
+        if original and scope.main and not scope.side and not scope.shared:
+            copies = _insert_copies(layout, original, head, protocol, settings, only_side=True)
+            node.apply(list(copies))
+            _fit_side_servers(node, head, protocol)
+        servers = ()
     else:
-        node.apply([_append_minimal(layout, head, protocol)])
+        if head.group is None:
+            # Raises if the service of a group already has this address.
+            refuse_group_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
+        if original:
+            node.apply(list(_insert_copies(layout, original, head, protocol, settings)))
+        else:
+            node.apply([_append_minimal(layout, head, protocol)])
     for path, value in settings.items():
         layout = node.layout
         node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
+    name = name_of(_find(node.layout, head, protocol)[0])
     if servers:
-        _set_servers(node, _find(node.layout, head, protocol)[0], servers)
+        replace_servers(node, name, servers)
+    for path in settings:
+        watch_effect(node, path, name, None)
+
+
+def _fit_side_servers(node: Node, head: Service, protocol: Protocol | None) -> None:
+    """Adapt the side blocks that were copied for an existing service to the servers that it has.
+
+    Each of those that has no side part gets the one of the first copied server, as in `replace_servers`.
+    """
+    service = _find(node.layout, head, protocol)[0]
+    layout = node.layout
+    own = [endpoint_of(entry, service) for entry in _servers(service, service.scope.main)]
+    copied = {endpoint_of(entry, service): entry for entry in _servers(service, service.scope.side)}
+    foreign = [endpoint for endpoint in copied if endpoint not in own]
+    splices = [layout.remove(copied[endpoint]) for endpoint in foreign]
+    for new in (endpoint for endpoint in own if foreign and endpoint not in copied):
+        old, entry = next(iter(copied.items()))
+        lines = [NewLine(text_of_copy(layout, entry, old, new, set()))]
+        splices.append(service.scope.add_to_side(layout, lines))
+    node.apply(splices)
+
+
+def _servers(service: ServiceBlock, blocks: Sequence[Entry]) -> list[Entry]:
+    return [
+        entry for block in blocks for entry in block.named("real_server") if entry in service.index.endpoints
+    ]
 
 
 def _parse_head(service: str) -> tuple[Service, Protocol | None]:
@@ -102,12 +137,6 @@ def _parse_head(service: str) -> tuple[Service, Protocol | None]:
     raise EditError(
         f"`{service}` is no new service: write [PROTOCOL] ADDRESS:PORT, `fwmark N` or `group NAME`"
     )
-
-
-def _name_of(service: ServiceBlock) -> str:
-    if service.head.group is not None:
-        return f"group {service.head.group} {service.vs.protocol.name}"
-    return vs_name(service.vs)
 
 
 def _matches(service: ServiceBlock, head: Service, protocol: Protocol | None) -> bool:
@@ -155,7 +184,13 @@ def _append_minimal(layout: Layout, head: Service, protocol: Protocol | None) ->
 
 
 def _insert_copies(
-    layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None, settings: Settings
+    layout: Layout,
+    original: ServiceBlock,
+    head: Service,
+    protocol: Protocol | None,
+    settings: Settings,
+    *,
+    only_side: bool = False,
 ) -> Iterator[Splice]:
     """Yield a copy of each block of the original, to be inserted after that block.
 
@@ -167,12 +202,14 @@ def _insert_copies(
     scope = original.scope
     copy_has_mark = head.fwmark is not None
     original_has_mark = original.head.fwmark is not None
+    if only_side and (not scope.main or not (scope.side or scope.shared)):
+        return
     if copy_has_mark != original_has_mark:
         raise EditError("only a service with a firewall mark can be like one that has a firewall mark")
     renaming = _renaming(layout, original.head, head)
     overridden = overridden_by(layout, scope, settings)  # the lines that `settings` will replace or remove
     has_other_protocol = protocol not in (None, original.vs.protocol)
-    for entry in (*scope.main, *scope.side, *scope.shared):
+    for entry in (*(() if only_side else scope.main), *scope.side, *scope.shared):
         protocol_lines = entry.named("protocol")
         extends_main_block = bool(scope.main) and entry not in scope.main
         if extends_main_block and head == original.head and not protocol_lines:
@@ -220,47 +257,13 @@ def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
     return Renaming((), address=None, old_port=old.fwmark or 0, new_port=new.fwmark or 0)
 
 
-def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> None:
-    """Replace the real servers of a new service by `servers`.
-
-    In a copied service, the new servers are copies of its first server, and the old ones are removed
-    afterwards.
-    """
-    name = _name_of(service)
-    copied = [_server_name(entry) for entry in service.scope.first.named("real_server")]
-    for server in servers:
-        add_server(node, server, name, like=copied[0] if copied else None, settings={})
-    wanted = [parse_name(server) for server in servers]
-    for server in copied:
-        old = parse_name(server)
-        if not any(new.address == old.address and new.port in (None, old.port) for new in wanted):
-            remove_server(node, server, name)
-
-
-def _server_name(entry: Entry) -> str:
-    address = entry.line.text(1)
-    port = entry.line.text(2)
-    return f"[{address}]:{port}" if port else str(address)
-
-
-def _is_misspelt(layout: Layout, service: str) -> bool:
-    """Tell whether an unknown service name is probably a typo, rather than a service that was removed before.
-
-    It is a typo if an existing name is similar. Names that differ only in digits, as `web1` and `web2`, do
-    not count.
-    """
-    stem = re.sub(r"\d", "", service)
-    names = [block.vs.name for block in all_services(layout) if block.vs.name]
-    return bool(nearest(service, [name for name in names if re.sub(r"\d", "", name) != stem]))
-
-
 def remove_service(node: Node, service: str) -> None:
     """Remove a service, except for blocks that also extend another one. It is no error if it is gone."""
     layout = node.layout
     try:
         blocks = select_services(layout, service)
     except UnknownTarget:
-        if _is_misspelt(layout, service):
+        if misspelling_of(service, (block.vs.name for block in all_services(layout) if block.vs.name)):
             raise
         return
     splices = []

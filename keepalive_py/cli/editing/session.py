@@ -5,7 +5,7 @@ for each, and runs every operation on all of them. They share one `Storage`, whi
 edit is refused if it would change anything else for one of the nodes.
 
 An operation is a function that takes a `Node`, and changes the texts through `Node.apply`. The caller of a
-session calls `apply` for each operation, then perhaps `diff` and `changes`, and finally `save`.
+session calls `apply` for each operation, then perhaps `diff`, `changes` and `findings`, and finally `save`.
 
 `Storage` keys each file by its real path, which `NodeFiles.identity` returns. Its `original` gets a file's
 `Content` at the first reading: the bytes, or why there are none. Its `edited` has the unsaved texts.
@@ -14,17 +14,21 @@ The parser returns a `Loaded`, whose `config` is None if no daemon could start w
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.editing.document import Splice, spliced
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
+from keepalive_py.cli.editing.errors import EditError, NodesDisagree, UnknownTarget
+from keepalive_py.cli.editing.findings import new_findings, of_links, of_text_only, of_unread_parts
 from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.lock import EditLock
 from keepalive_py.cli.editing.preview import unified_diff
+from keepalive_py.cli.editing.refresh import NeedsRereading
 from keepalive_py.cli.editing.storage import Content, NodeFiles, Storage
-from keepalive_py.cli.nodes import describe_nodes, merged, select_nodes
+from keepalive_py.cli.nodes import Reading, describe_nodes, merged, select_nodes
 from keepalive_py.cli.reports import Change, changes_between, errors_of
 from keepalive_py.config import build
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -32,7 +36,7 @@ from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_lo
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.checkout import adapt_to_checkout
-from keepalive_py.daemon.reload.loading import SECURITY, map_to_template, node_of
+from keepalive_py.daemon.reload.loading import SECURITY, apply_options_and_vet, map_to_template, node_of
 from keepalive_py.errors import ConfigError
 from keepalive_py.sources.checkout import CheckoutFiles, is_installed
 from keepalive_py.text import decode_text, encode_text
@@ -44,6 +48,9 @@ EMPTY_FILE: Final = b"# This file is empty on purpose.\n"
 
 
 FileContents = dict[str, bytes]  # by real path
+# Something that the user should know of an operation. It is evaluated on the final layout, because a later
+# operation can move its line or settle the matter.
+Remark = Callable[[Layout], Iterable[Diagnostic]]
 
 
 class _Validation(NamedTuple):
@@ -65,8 +72,13 @@ class Node:
         # If the main file has a keyword that keepalived does not know, more such keywords may go there.
         has_extensions = any(diagnostic.code == "own-keyword" for diagnostic in self.original.diagnostics)
         self._extensions_in_main = extensions_in_main or has_extensions
+        self.remarks: list[Remark] = []
         self._layout: Layout | None = None
-        self._layout_contents: dict[str, Content] = {}  # the contents from which `_layout` was built
+        self._layout_contents: dict[str, Content] = {}  # the contents that `_layout` describes
+        self._unfollowed: tuple[Sequence[Splice], dict[str, Content]] = (
+            (),
+            {},
+        )  # later splices, and their result
 
     @property
     def named_ids(self) -> frozenset[str]:
@@ -87,6 +99,11 @@ class Node:
         # If the main file comes from a template, point the diagnostics to the template's lines.
         return loaded if files.rendered is None else map_to_template(loaded, files.rendered)
 
+    def reading(self, written: build.Loaded) -> Reading:
+        """Examine the scripts and keys of a result of `load` on this host."""
+        ready = apply_options_and_vet(written, self._options)
+        return Reading(written, ready, self.files.original_span, is_for_this_host=False)
+
     @property
     def layout(self) -> Layout:
         """The layout of the present texts. Raises EditError if the parser does not see the blocks as written.
@@ -100,16 +117,27 @@ class Node:
             if self._hides_blocks(diagnostic):
                 text = render_text(diagnostic, SourceLines(self.files))
                 raise EditError(f"a part of the file cannot be read, so correct this before an edit:\n{text}")
-        storage = self.files.storage
-        contents = {**storage.original, **storage.edited}
-        if self._layout is None or contents != self._layout_contents:
+        contents = self._contents()
+        if self._layout is not None and contents == self._layout_contents:
+            return self._layout
+        layout, self._layout = self._layout, None
+        splices, their_result = self._unfollowed
+        self._unfollowed = ((), {})
+        if layout is not None and contents == their_result:
+            with contextlib.suppress(NeedsRereading):
+                layout.follow(splices)
+                self._layout = layout
+        if self._layout is None:
             assert self.original.config is not None
             self._layout = Layout(
                 self.files, self.original.config, extensions_in_main=self._extensions_in_main
             )
-            # Not `contents`: building the layout may have read further files into the storage.
-            self._layout_contents = {**storage.original, **storage.edited}
+        # Not `contents`: building the layout may have read further files into the storage.
+        self._layout_contents = self._contents()
         return self._layout
+
+    def _contents(self) -> dict[str, Content]:
+        return {**self.files.storage.original, **self.files.storage.edited}
 
     def _hides_blocks(self, diagnostic: Diagnostic) -> bool:
         """Tell whether a problem of the encoding keeps the parser from seeing blocks that are written there.
@@ -119,9 +147,13 @@ class Node:
         if diagnostic.code == "byte-order-mark" and diagnostic.subject is not None:
             first_line = self.files.text(diagnostic.subject.file).partition("\n")[0]
             return first_line.lstrip("\ufeff \t\r")[:1].isalpha()
-        return diagnostic.code == "carriage-return"
+        return diagnostic.code in ("carriage-return", "encoding")
 
     def apply(self, splices: Sequence[Splice]) -> None:
+        """Change the texts by splices of the present layout."""
+        if not splices:
+            return
+        is_layout_current = self._contents() == self._layout_contents
         for file in dict.fromkeys(splice.file for splice in splices):
             path = self.files.identity(file)
             if self._options.checkout is not None and is_installed(path):
@@ -131,12 +163,19 @@ class Node:
                 )
             text = spliced(self.files.text(file), [splice for splice in splices if splice.file == file])
             self.files.storage.edited[path] = encode_text(text)
+        self._unfollowed = (splices, self._contents()) if is_layout_current else ((), {})
 
 
 class Session:
-    """An edit of one configuration. Raises ConfigError if no daemon could start with it."""
+    """An edit of one configuration. Raises ConfigError if no daemon could start with it.
 
-    def __init__(self, options: Options, *, extensions_in_main: bool = False) -> None:
+    `save` takes the `lock`. A caller that holds it from before the session excludes all other edits.
+    """
+
+    def __init__(
+        self, options: Options, *, extensions_in_main: bool = False, lock: EditLock | None = None
+    ) -> None:
+        self._lock = lock or EditLock(options)
         self._storage = Storage()
         nodes = select_nodes(options, lambda node: Node(node, self._storage, extensions_in_main), every=True)
         this_node = nodes.get(node_of(options))
@@ -147,6 +186,7 @@ class Session:
         # Any node's files will do for the paths of the main and side file, and for quoting lines.
         self._files = next(iter(self._nodes.values())).files
         self._validated: _Validation | None = None  # the cache of `_validate`
+        self._changes: tuple[object, list[Change]] | None = None  # a result of `_validate`, and its changes
         unusable = {name: node.original for name, node in self._nodes.items() if node.original.config is None}
         if unusable:
             raise ConfigError(self._render(errors_of(unusable)))
@@ -161,6 +201,8 @@ class Session:
         The operation's target may be missing on some nodes. After an exception, all texts are as before.
         """
         before = dict(self._storage.edited)
+        changed_before = self._storage.changed()
+        remark_counts = {node: len(node.remarks) for node in self._nodes.values()}
         try:
             results = self._apply_separately(operation)
             self._refuse_edit_of_shared_file(results)
@@ -176,8 +218,15 @@ class Session:
                     self._refuse_side_effects(name, {**before, **result})
         except BaseException:
             self._storage.edited = before
+            for node, count in remark_counts.items():
+                del node.remarks[count:]
             raise
-        return self._storage.edited != before
+        return self._storage.changed() != changed_before
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the session has no unsaved change, and another program has changed its files."""
+        return not self._storage.changed() and self._storage.changed_on_disk() is not None
 
     def _apply_separately(self, operation: Callable[[Node], None]) -> dict[str, FileContents]:
         """Return, by node, the texts that the operation would change. Nodes without its target are left out.
@@ -214,7 +263,7 @@ class Session:
                 ]
                 if others:
                     line = _first_changed_line(self._storage.read(path), text)
-                    raise EditError(
+                    raise NodesDisagree(
                         f"{self._storage.names[path]}:{line}: the edit is for {describe_nodes([name])}, but "
                         f"this file is shared with {describe_nodes(others)}, where it would change something "
                         "else: edit it by hand, for all of them"
@@ -229,7 +278,7 @@ class Session:
         self._storage.edited = all_texts
         actual = node.load().config
         if wanted is not None and actual is not None and changes_between({name: (wanted, actual)}):
-            raise EditError(
+            raise NodesDisagree(
                 f"{node.files.main}: the edit selects lines that the nodes share, and for "
                 f"{describe_nodes([name])} it would change something else: edit them by hand, for all nodes"
             )
@@ -245,26 +294,63 @@ class Session:
 
     def changes(self) -> list[Change]:
         """Validate the result, and return what it changes. Raises EditError."""
-        pairs = {}
+        results = self._validate()
+        if self._changes is None or self._changes[0] is not results:
+            pairs = {}
+            for name, after in results.items():
+                before = self._nodes[name].original
+                assert before.config is not None
+                assert after.config is not None
+                pairs[name] = before.config, after.config
+            self._changes = results, changes_between(pairs)
+        return list(self._changes[1])
+
+    def findings(self) -> list[Diagnostic]:
+        """Validate the result, and return where it may do less than the user means. Raises EditError."""
+        by_node = {}
         for name, after in self._validate().items():
-            before = self._nodes[name].original
-            assert before.config is not None
-            assert after.config is not None
-            pairs[name] = before.config, after.config
-        return changes_between(pairs)
+            node = self._nodes[name]
+            by_node[name] = [
+                *new_findings(node.original, after, node.reading, node.files.original_span),
+                *(finding for remark in node.remarks for finding in remark(node.layout)),
+            ]
+            if not self._storage.changed():
+                by_node[name] += of_unread_parts(node.original)
+        findings = list(dict.fromkeys(merged(by_node)))
+        written = {self._storage.names[path]: path for path in self._files_to_write()}
+        if written and not findings and not self.changes():
+            findings.append(of_text_only())
+        return [*findings, *of_links(written)]
+
+    def reader(self) -> Callable[[Options], Reading]:
+        """Return a function that reads the present texts for a node, whatever is edited afterwards."""
+        storage = self._storage.copy()
+
+        def read(options: Options) -> Reading:
+            node = Node(options, storage, extensions_in_main=False)
+            return node.reading(node.original)
+
+        return read
 
     def save(self) -> tuple[str, ...]:
         """Validate the result, replace the files that differ, and return their names. Raises EditError."""
         contents = self._files_to_write()
         if not contents:
+            self._forget_remarks()
             return ()
         results = self._validate()
         # New files get the owner and mode of the main file, or of the template from which it is rendered.
         main = self._files.main if self._files.rendered is None else self._files.rendered.files[0]
-        self._storage.save(contents, main)
+        with self._lock:
+            self._storage.save(contents, main)
+        self._forget_remarks()
         for name, node in self._nodes.items():
             node.original = results[name]
         return tuple(self._storage.names[path] for path in contents)
+
+    def _forget_remarks(self) -> None:
+        for node in self._nodes.values():
+            node.remarks.clear()
 
     def _files_to_write(self) -> FileContents:
         """Return the files to write, in the order of writing.

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
+import shlex
+import signal
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
@@ -24,7 +25,7 @@ from keepalive_py.daemon.reload.loading import main_of, node_of, source_of
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import Rendered
-from keepalive_py.system.atomic_write import attributes_of, write_atomic
+from keepalive_py.system.atomic_write import OWNER_NOT_KEPT, attributes_of, write_atomic
 from keepalive_py.text import decode_text
 
 __all__ = ["NodeFiles", "Storage"]
@@ -70,11 +71,13 @@ class Storage:
     def save(self, contents: Mapping[str, bytes], main: str) -> None:
         """Replace the files in the order of `contents`. If one fails, restore the earlier ones.
 
-        A new file gets the owner and mode of the file `main`. Raises EditError, and FilesChanged.
+        The caller holds the `EditLock`. A new file gets the owner and mode of the file `main`. Raises
+        EditError, and FilesChanged.
         """
-        with _locked(os.path.dirname(real_path(main))):
-            self._require_unchanged()
-            written: list[str] = []
+        if name := self.changed_on_disk():  # the result was validated with all files, so each one counts
+            raise FilesChanged(f"{name} has changed since it was read: make the edit again")
+        written: list[str] = []
+        with _uninterrupted():
             try:
                 for path, content in contents.items():
                     _replace(path, content, path if os.path.exists(path) else main)
@@ -82,17 +85,23 @@ class Storage:
             except OSError as error:
                 self._restore(written)
                 raise EditError(
-                    f"cannot replace {error.filename}: {error.strerror}; no file has changed"
+                    f"cannot replace {error.filename}: {error.strerror}; no file has changed{_remedy(error)}"
                 ) from None
         self.original.update(contents)
         self.edited.clear()
 
-    def _require_unchanged(self) -> None:
-        """The result was validated with all files, so none of them may have changed."""
+    def changed_on_disk(self) -> str | None:
+        """Return the name of a file that another program has changed since it was read, if there is one."""
         for path, content in self.original.items():
             name = self.names[path]
             if real_path(name) != path or FileSystem().read(name) != content:
-                raise FilesChanged(f"{name} has changed since it was read: make the edit again")
+                return name
+        return None
+
+    def copy(self) -> Storage:
+        other = Storage()
+        other.original, other.edited, other.names = dict(self.original), dict(self.edited), dict(self.names)
+        return other
 
     def _restore(self, paths: Iterable[str]) -> None:
         for path in paths:
@@ -124,16 +133,23 @@ def _replace(path: str, content: bytes, model: str) -> None:
     )
 
 
+def _remedy(error: OSError) -> str:
+    if (error.strerror or "").startswith(OWNER_NOT_KEPT):
+        command = f"chown {os.geteuid()}:{os.getegid()} {shlex.quote(error.filename)}"
+        return f". Edit it as root, or have root run `{command}`"
+    if error.errno == errno.EBUSY:
+        return ". A file that is mounted alone cannot be replaced: mount its directory instead"
+    return ""
+
+
 @contextlib.contextmanager
-def _locked(directory: str) -> Iterator[None]:
-    """Keep another editor from writing between our comparison and our replacement."""
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def _uninterrupted() -> Iterator[None]:
+    """Delay the signals by which a job is cancelled, so that it does not end between two files."""
+    before = signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM, signal.SIGHUP))
     try:
-        with contextlib.suppress(OSError):  # some network file systems have no locks
-            fcntl.flock(descriptor, fcntl.LOCK_EX)
         yield
     finally:
-        os.close(descriptor)
+        signal.pthread_sigmask(signal.SIG_SETMASK, before)
 
 
 class NodeFiles:

@@ -9,9 +9,10 @@ being written, so it can be switched off only by removing it.
 
 from __future__ import annotations
 
+import contextlib
 import re
 from collections.abc import Callable, Collection, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.cli.editing.errors import EditError
 from keepalive_py.config.language.lines import LogicalLine
@@ -24,6 +25,7 @@ from keepalive_py.config.schema.value_types import (
     TRUE_WORDS,
     Block,
     Flag,
+    Lines,
     RegexLine,
     ScriptLine,
     Switch,
@@ -31,37 +33,59 @@ from keepalive_py.config.schema.value_types import (
     shell_quoted,
     words_of,
 )
+from keepalive_py.config.secret import HIDDEN
+from keepalive_py.config.tools.plain_values import inner_kind, words_meant
 
-__all__ = ["Value", "is_off", "line_for"]
+__all__ = [
+    "Arguments",
+    "Request",
+    "Value",
+    "entry_lines",
+    "is_default",
+    "is_off",
+    "is_writable",
+    "lines_for",
+    "words_in",
+]
 
 Word = str | int | float
-Value = bool | Word | Sequence[Word]
+Value = bool | Word | Sequence[Word | Sequence[Word]]
+
+
+class Arguments(NamedTuple):
+    """A value from the command line: the words of a line, for each time that its keyword was given."""
+
+    lines: Sequence[Sequence[str]]
+
+
+Request = Value | Arguments
 
 # What the preprocessor could expand: any `${`, or `$NAME` at the end of a word. Group 1 is NAME.
 REFERENCE: Final = re.compile(r"\$\{|\$([A-Za-z_]\w*)(?=[ \t,)]|\Z)", re.ASCII)
 
 
-def _kind_of(keyword: Keyword) -> Kind:
-    """Return the kind of value, without the wrappers for secrets and severities."""
-    kind = keyword.kind
-    while True:
-        inner = getattr(kind, "kind", None)
-        if not isinstance(inner, Kind):
-            return kind
-        kind = inner
-
-
-def is_off(keyword: Keyword, value: Value) -> bool:
-    """Tell whether the value asks for a flag or a block to be absent."""
-    if not isinstance(_kind_of(keyword), Flag | Block):
+def is_off(keyword: Keyword, value: Request) -> bool:
+    """Tell whether the value asks for a flag, a block or all lines of a keyword to be absent."""
+    is_flag = isinstance(inner_kind(keyword.kind), Flag | Block)
+    if isinstance(value, Arguments):
+        value = value.lines[-1]
+    elif keyword.repeated and value in ((), []):
+        return not is_flag and not isinstance(keyword.kind, Lines)
+    if not is_flag:
         return False
-    words = _words(keyword, value)
+    words = words_in(keyword, value)
     return len(words) == 1 and words[0] in FALSE_WORDS
 
 
-def _words(keyword: Keyword, value: Value) -> list[str]:
+def is_default(keyword: Keyword, value: Request) -> bool:
+    """Tell whether this is the value that `settings` shows for a keyword without a line."""
+    return type(value) in (int, str) and type(value) is type(keyword.default) and value == keyword.default
+
+
+def words_in(keyword: Keyword, value: object) -> list[str]:
+    """Return the words of a value for one line."""
     if isinstance(value, bool):
-        if value and not isinstance(_kind_of(keyword), Switch):
+        if value and not isinstance(inner_kind(keyword.kind), Switch):
             return []  # the keyword alone means "on"
         return [Switch().write(value)]
     words = [value] if isinstance(value, Word) else value
@@ -72,35 +96,99 @@ def _words(keyword: Keyword, value: Value) -> list[str]:
     return [decimal(word) if isinstance(word, float) else str(word) for word in words]
 
 
-def line_for(keyword: Keyword, value: Value, defined: Collection[str]) -> LogicalLine:
+def lines_for(keyword: Keyword, value: Request, defined: Collection[str]) -> list[LogicalLine]:
+    """Return the lines that set a keyword to a value. Only a repeatable keyword can need several.
+
+    For such a keyword, a list that cannot be the words of one line has the value of each line.
+    """
+    if isinstance(value, Arguments):
+        return [_line_for(keyword, words, defined) for words in value.lines[0 if keyword.repeated else -1 :]]
+    if not keyword.repeated or not isinstance(value, list | tuple) or not value:
+        return [_line_for(keyword, value, defined)]
+    if not any(isinstance(item, list | tuple | bool) for item in value):
+        with contextlib.suppress(EditError):
+            return [_line_for(keyword, value, defined)]
+    return [_line_for(keyword, item, defined) for item in value]
+
+
+def _line_for(keyword: Keyword, value: object, defined: Collection[str]) -> LogicalLine:
     """Return the line that sets a keyword to a value. Raises EditError.
 
     `defined` are the names of the files' variables, which the value must not seem to refer to. The error
     messages never quote the value of a secret.
     """
-    words = _words(keyword, value)
-    kind = _kind_of(keyword)
+    kind = inner_kind(keyword.kind)
+    words = words_in(keyword, value)
+    if keyword.secret and any(HIDDEN in word for word in words):
+        raise EditError(
+            f"`{HIDDEN}` only stands for a hidden secret: give the real value of `{keyword.name}`"
+        )
     if isinstance(kind, Flag | Block) and len(words) == 1 and words[0] in TRUE_WORDS:
         words = []
-    if "{" in words or "}" in words:
-        raise EditError(f"a brace alone cannot be one value of `{keyword.name}`, even in quotes")
+    elif len(words) == 1 and not isinstance(kind, Flag | Block) and words[0].isprintable():
+        # An empty argument of a command is more likely an unset variable than a wish for no words.
+        words = words_meant(kind, words[0]) if words[0] or isinstance(value, str) else words
     quote, split = _quoting(kind)
-    text = " ".join([keyword.name, *map(quote, words)])
-    line = _read_back(text, defined)
     try:
-        if line is None or split(line) != [keyword.name, *words]:
-            raise EditError(
-                f"the value of `{keyword.name}` cannot be written as one value: the syntax cannot escape its "
-                "double quote, line break or `$NAME`, or it is longer than a line"
-            )
+        line = _written(keyword, [keyword.name, *words], [keyword.name, *map(quote, words)], split, defined)
         _validate(keyword, line)
     except BadValue as bad:
-        expected = f" (expected {bad.expected})" if bad.expected and bad.expected not in bad.summary else ""
         # Only a kind with IS_TEXT allows blanks within a value.
         is_joined = any(" " in word for word in words) and not kind.IS_TEXT
-        hint = "; give each word as a value of its own" if is_joined else ""
-        raise EditError(f"{keyword.name}: {bad.summary}{expected}{hint}") from None
+        raise _invalid(keyword, bad, "; give each word as a value of its own" if is_joined else "") from None
     return line
+
+
+def entry_lines(keyword: Keyword, value: Request, defined: Collection[str]) -> list[LogicalLine]:
+    """Return the lines for the entries of a list in braces. A text is one entry, and a list has several."""
+    assert isinstance(keyword.kind, Lines)
+    kind = keyword.kind.entry
+    entries: Sequence[object] = value if isinstance(value, list | tuple) else [value]
+    if isinstance(value, Arguments):
+        entries = [words[0] if len(words) == 1 else words for words in value.lines]
+    lines = []
+    for entry in entries:
+        words = re.findall("[^ \t]+", entry) if isinstance(entry, str) else words_in(keyword, entry)
+        if not words or not all(words) or isinstance(entry, bool):
+            raise EditError(f"name an entry of `{keyword.name}`: {kind.name}")
+        line = _written(keyword, words, list(map(words_of, words)), lambda line: line.texts, defined)
+        try:
+            kind.parse(line)
+            if kind.extra_words(line):
+                raise BadValue(f"too many words for `{kind.name}`")
+        except BadValue as bad:
+            raise _invalid(keyword, bad) from None
+        lines.append(line)
+    return lines
+
+
+def _written(
+    keyword: Keyword,
+    words: list[str],
+    quoted: list[str],
+    split: Callable[[LogicalLine], list[str]],
+    defined: Collection[str],
+) -> LogicalLine:
+    """Return the line of the `quoted` words. Raises EditError unless `split` reads it as `words`."""
+    if "{" in words or "}" in words:
+        raise EditError(f"a brace alone cannot be one value of `{keyword.name}`, even in quotes")
+    line = _read_back(" ".join(quoted), defined)
+    if line is None or split(line) != words:
+        raise EditError(
+            f"the value of `{keyword.name}` cannot be written as one value: the syntax cannot escape its "
+            "double quote, line break or `$NAME`, or it is longer than a line"
+        )
+    return line
+
+
+def _invalid(keyword: Keyword, bad: BadValue, hint: str = "") -> EditError:
+    expected = f" (expected {bad.expected})" if bad.expected and bad.expected not in bad.summary else ""
+    return EditError(f"{keyword.name}: {bad.summary}{expected}{hint}")
+
+
+def is_writable(text: str, defined: Collection[str]) -> bool:
+    """Tell whether a text would be read as exactly that logical line."""
+    return _read_back(text, defined) is not None
 
 
 def _quoting(kind: Kind) -> tuple[Callable[[str], str], Callable[[LogicalLine], list[str]]]:

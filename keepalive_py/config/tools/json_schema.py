@@ -24,7 +24,7 @@ from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
-from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
+from keepalive_py.config.blocks.vrrp.instance import OldChecksum, VrrpInstance
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
 from keepalive_py.config.keywords.guards import Failures
 from keepalive_py.config.model import Config, VirtualServer
@@ -188,6 +188,8 @@ def own_settings(block: Any) -> Json:
     values = _without_quotes(values, type(block))
     if isinstance(block, NetworkCheckConfig):
         values |= {"connect_ip": str(block.target.address), "connect_port": block.target.port}
+        if block.KIND == "PING_CHECK":  # it refuses the line
+            del values["fwmark"]
     if isinstance(block, VrrpInstance):
         # Both keywords set one field, but `unicast_src_ip` also declares that the instance uses unicast.
         values.pop("mcast_src_ip" if "unicast_src_ip" in block.written else "unicast_src_ip", None)
@@ -310,7 +312,10 @@ def _head_to_json(kind: Block, block: Any) -> Json:
 
 
 def _scalar_to_json(kind: Kind, value: Any, owner: Any) -> Any:
-    if isinstance(kind, (Flag, Switch)) or isinstance(value, bool):
+    # The words of a choice, such as `anti_replay time`, can stand for booleans in the model.
+    if isinstance(kind, (Flag, Switch)) or (
+        isinstance(value, bool) and not isinstance(kind, Choice | OldChecksum)
+    ):
         return bool(value)
     if isinstance(kind, Failures):  # the model has the number of retries, which is one less
         value += 1

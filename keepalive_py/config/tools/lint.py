@@ -26,7 +26,7 @@ from keepalive_py.config.model import Config, RealServer, SchedulerFlag, Virtual
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.net import Address, Protocol
 
-__all__ = ["RULES", "lint"]
+__all__ = ["RULES", "lint", "lint_across_services", "lint_service"]
 
 Rule = Callable[[Config, VirtualServer], Iterator[Diagnostic]]
 
@@ -40,12 +40,16 @@ SHORTEST_INTERVAL: Final = 0.2  # s
 
 def lint(config: Config) -> list[Diagnostic]:
     """Return the warnings of all rules."""
-    warnings: list[Diagnostic] = []
-    for vs in config.virtual_servers:
-        for rule in RULES:
-            warnings += rule(config, vs)
+    of_services = (warning for vs in config.virtual_servers for warning in lint_service(config, vs))
+    return [*of_services, *lint_across_services(config)]
+
+
+def lint_service(config: Config, vs: VirtualServer) -> list[Diagnostic]:
+    return [warning for rule in RULES for warning in rule(config, vs)]
+
+
+def lint_across_services(config: Config) -> list[Diagnostic]:
     return [
-        *warnings,
         *_same_service_twice(config),
         *_uneven_across_services(config),
         *_addresses_without_rule(config),

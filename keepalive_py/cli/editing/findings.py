@@ -1,0 +1,185 @@
+"""What the user should know of an edit's result: above all, the warnings that the files did not have before.
+
+A *finding* is a `Diagnostic` that does not refuse the edit. Those that depend on the request, and not only on
+its result, are the `remarks` of a `Node`.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shlex
+from collections.abc import Callable, Iterator, Mapping
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to `Finding`.
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from keepalive_py.cli.nodes import Reading
+from keepalive_py.cli.reports import warnings_of
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
+from keepalive_py.config.language.new_diagnostics import new_diagnostics
+from keepalive_py.config.missing_rule import addresses_of
+from keepalive_py.config.model import Config
+from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.lint import lint_across_services, lint_service
+from keepalive_py.dataclasses import replace
+from keepalive_py.net import Address
+
+__all__ = [
+    "Finding",
+    "finding_of",
+    "new_findings",
+    "note",
+    "of_links",
+    "of_text_only",
+    "of_unread_parts",
+    "warning",
+]
+
+SEVERITIES: Final[Mapping[Severity, Literal["note", "warning", "error"]]] = {
+    Severity.NOTE: "note",
+    Severity.WARNING: "warning",
+    Severity.ERROR: "error",
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Finding:
+    """A setting that is probably wrong, or an error in a file that was loaded with `strict=False`.
+
+    Only an `Editor` gives the severity `note`, for something that it has decided or left as it was.
+    """
+
+    severity: Literal["note", "warning", "error"]
+    code: str
+    summary: str
+    notes: tuple[str, ...]
+    file: str | None
+    line: int | None
+
+    def __str__(self) -> str:
+        where = "" if self.file is None else f"{self.file}:{self.line}: "
+        return f"{where}{self.severity}[{self.code}]: {self.summary}"
+
+
+def finding_of(diagnostic: Diagnostic) -> Finding:
+    return Finding(
+        severity=SEVERITIES[diagnostic.severity],
+        code=diagnostic.code,
+        summary=diagnostic.summary,
+        notes=diagnostic.notes,
+        file=None if diagnostic.subject is None else diagnostic.subject.file,
+        line=None if diagnostic.subject is None else diagnostic.subject.line,
+    )
+
+
+def warning(code: str, summary: str, where: Span | None, *notes: str) -> Diagnostic:
+    return Diagnostic(Severity.WARNING, code, summary, where, notes=notes, loses=False)
+
+
+def note(code: str, summary: str, where: Span | None, *notes: str) -> Diagnostic:
+    return Diagnostic(Severity.NOTE, code, summary, where, notes=notes, loses=False)
+
+
+def new_findings(
+    before: Loaded, after: Loaded, examine: Callable[[Loaded], Reading], place: Callable[[Span], Span]
+) -> list[Diagnostic]:
+    """Return the warnings of the parser and of lint that only `after` has.
+
+    `place` maps a position in a rendered text to its template.
+    """
+    if before is after:
+        return []
+    assert before.config is not None
+    assert after.config is not None
+    of_parser = new_diagnostics(before.diagnostics, after.diagnostics)
+    of_model = [
+        *_added(_lint(before.config), _lint(after.config)),
+        *_addresses_without_instance(before.config, after.config),
+    ]
+    findings = [
+        *(each for each in of_parser if each.severity is not Severity.NOTE and each.code != "own-keyword"),
+        *(replace(each, subject=each.subject and place(each.subject)) for each in of_model),
+    ]
+    if after.config.has_python_checks():  # only this rule of lint needs the files of this host
+        findings += _added(*(_unknown_functions(examine(loaded)) for loaded in (before, after)))
+    return [replace(each, severity=Severity.WARNING) for each in findings]
+
+
+def _lint(config: Config) -> list[tuple[str, Diagnostic]]:
+    """Return the warnings of lint, each with the name of its service, if it has one."""
+    warnings = [
+        (service_name(vs), each) for vs in config.virtual_servers for each in lint_service(config, vs)
+    ]
+    return warnings + [("", each) for each in lint_across_services(config)]
+
+
+def _unknown_functions(reading: Reading) -> list[tuple[str, Diagnostic]]:
+    return [("", each) for each in warnings_of({"": reading}) if each.code == "unknown-function"]
+
+
+def _added(before: list[tuple[str, Diagnostic]], after: list[tuple[str, Diagnostic]]) -> list[Diagnostic]:
+    """Compare warnings without the numbers of lines that they mention, which any edit can change."""
+
+    def key(service: str, diagnostic: Diagnostic) -> tuple[str, str, str]:
+        return service, diagnostic.code, re.sub(r" \(line \d+\)$| as in .*", "", diagnostic.summary)
+
+    known = {key(*each) for each in before}
+    return [diagnostic for service, diagnostic in after if key(service, diagnostic) not in known]
+
+
+def _addresses_without_instance(before: Config, after: Config) -> Iterator[Diagnostic]:
+    """Where VRRP provides the addresses of services, warn of a service whose address newly lacks it."""
+    in_vrrp = _vrrp_addresses(before)
+    served = (
+        {address for vs in before.virtual_servers for address in addresses_of(vs, before)}
+        if in_vrrp
+        else set()
+    )
+    if not in_vrrp or (served and not served & in_vrrp):
+        return
+    known = (served - in_vrrp) | _vrrp_addresses(after) | {line.address for line in after.static_addresses}
+    names = list(after.vrrp_instances)
+    path = shlex.quote(f"vrrp_instance {names[0] if len(names) == 1 else 'NAME'}/virtual_ipaddress")
+    for vs in after.virtual_servers:
+        for address in addresses_of(vs, after):
+            if address not in known:
+                known.add(address)
+                yield warning(
+                    "address-without-instance",
+                    f"no vrrp_instance has {address}, so its clients may not reach this node",
+                    vs.where,
+                    f"add it with `keepalive-ctl config add {path} {address}`, or remove the service",
+                )
+
+
+def _vrrp_addresses(config: Config) -> set[Address]:
+    instances = config.vrrp_instances.values()
+    return {
+        line.address for each in instances for line in (*each.virtual_addresses, *each.excluded_addresses)
+    }
+
+
+def of_unread_parts(loaded: Loaded) -> Iterator[Diagnostic]:
+    """For an edit that has changed nothing, warn of text that it may have meant but could not see."""
+    for each in loaded.diagnostics:
+        is_skipped = each.code in ("include-unreadable", "include-missing", "bad-address") or each.drops_block
+        if is_skipped and each.is_loss:
+            summary = f"the edit may have missed this, which is not read: {each.summary}"
+            yield warning("not-read", summary, each.subject)
+
+
+def of_text_only() -> Diagnostic:
+    return note("same-meaning", "the edit changes the text, but not its meaning", None)
+
+
+def of_links(paths: Mapping[str, str]) -> Iterator[Diagnostic]:
+    """Warn of hard links to the files that will be replaced. `paths` has their real paths by name."""
+    for name, path in paths.items():
+        with contextlib.suppress(FileNotFoundError):  # a new side file
+            if os.stat(path).st_nlink > 1:
+                summary = f"{name} has another hard link, which keeps the old content"
+                yield warning("hard-link", summary, None, "a symbolic link would follow the edits")

@@ -1,0 +1,204 @@
+"""What a new server gets from the other servers of its service, which are its *pool*.
+
+It gets their port if all have the same, and likewise their checks. The lines of a server that its checks
+inherit, such as `retry` and `virtualhost`, count as a part of the checks. A check that may be about one
+particular server is not passed on, because the new server would then have the health of that one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from typing import Final, NamedTuple
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.cli.editing.document import NewLine, nested
+from keepalive_py.cli.editing.layout import DEFINITION, Layout
+from keepalive_py.cli.editing.mentions import Renaming
+from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.cli.editing.scopes import ServiceBlock, endpoint_of
+from keepalive_py.cli.editing.values import is_writable
+from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS
+from keepalive_py.config.redact import has_secret
+from keepalive_py.net import Address, Endpoint
+
+__all__ = ["KINDS", "Checks", "Pool", "check_kinds", "lines_about_another_host"]
+
+KINDS: Final = frozenset(REGISTRY)
+FOR_CHECKS: Final = {"delay_loop", "virtualhost", *(keyword.name for keyword in CHECK_DEFAULTS)}
+# The lines that alone decide what their check tests, whichever server it belongs to.
+TARGET_LINES: Final = {("MISC_CHECK", "misc_path"), ("FILE_CHECK", "track_file"), ("BFD_CHECK", "name")}
+
+
+class Checks(NamedTuple):
+    """The lines for the new server in the main file and in the side file, or else why it gets none."""
+
+    kinds: Sequence[str] = ()
+    main: Sequence[NewLine] = ()
+    side: Sequence[NewLine] = ()
+    obstacle: str = ""
+
+
+class Pool:
+    """The real servers of the blocks of one service, without backups."""
+
+    def __init__(self, layout: Layout, blocks: Sequence[ServiceBlock]) -> None:
+        self._layout = layout
+        self._service = blocks[0]
+        self._index = layout.servers
+        # The entries that define the servers.
+        self._entries = [
+            entry
+            for service in blocks
+            for block in service.scope.main or service.scope.side
+            for entry in block.named("real_server")
+            if entry in self._index.endpoints
+        ]
+        self._extensions: dict[Endpoint, list[Entry]] = {}  # what the side file adds to them
+        for service in (each for each in blocks if each.scope.main):
+            for block in (*service.scope.side, *service.scope.shared):
+                for entry in filter(self._index.endpoints.__contains__, block.named("real_server")):
+                    self._extensions.setdefault(endpoint_of(entry, service), []).append(entry)
+
+    def __bool__(self) -> bool:
+        return bool(self._entries)
+
+    def _endpoint(self, server: Entry) -> Endpoint:
+        return endpoint_of(server, self._service)
+
+    def _parts(self, server: Entry) -> list[Entry]:
+        """Return the entry that defines a server, and those that extend it."""
+        return [server, *self._extensions.get(self._endpoint(server), ())] if self._extensions else [server]
+
+    def _at(self, address: Address) -> list[Entry]:
+        found = {entry for entries in self._index.at(address).values() for entry in entries}
+        return [entry for entry in self._entries if entry in found] if found else []
+
+    def __contains__(self, address: object) -> bool:
+        return isinstance(address, Address) and bool(self._at(address))
+
+    @property
+    def endpoints(self) -> list[Endpoint]:
+        return list(dict.fromkeys(map(self._endpoint, self._entries)))
+
+    @cached_property
+    def ports(self) -> Counter[int]:
+        """How many servers have each port."""
+        return Counter(self._endpoint(entry).port for entry in self._entries)
+
+    @cached_property
+    def _last_with_check(self) -> Entry | None:
+        return next((entry for entry in reversed(self._entries) if check_kinds(self._parts(entry))), None)
+
+    @property
+    def has_checks(self) -> bool:
+        return self._last_with_check is not None
+
+    @property
+    def example(self) -> Endpoint:
+        """A server to copy: the last one that has a check."""
+        return self._endpoint(self._last_with_check or self._entries[-1])
+
+    def port_of(self, address: Address) -> int | None:
+        """Return the port for an address that is given without one, or None if the pool suggests none.
+
+        If the pool has the address, the port is returned only if that server exists, so that nothing is
+        added.
+        """
+        own = Counter(self._endpoint(entry).port for entry in self._at(address))
+        others = (self.ports - own) or own
+        return min(others) if len(others) == 1 and (not own or min(others) in own) else None
+
+    def checks_for(self, new: Endpoint) -> Checks:
+        layout = self._layout
+        if not self.has_checks:
+            return Checks()
+        last = self._endpoint(self._entries[-1])
+        parts = self._parts(self._entries[-1])
+        wanted = self._form(self._entries[-1])
+        if any(self._form(entry) != wanted for entry in self._entries):
+            own = Renaming({last.address}, address=None, old_port=0, new_port=0)
+            is_own = any(own.mentions_address(line.line.raw) for part in parts for line in part.descendants())
+            return Checks(
+                obstacle="the checks of the others name their servers"
+                if is_own
+                else "the others have different checks"
+            )
+        lines = [
+            inner for part in parts for line in _check_lines(part) for inner in (line, *line.descendants())
+        ]
+        renaming = Renaming(self, None, last.port, new.port)
+        has_port = any(
+            line.keyword == "connect_port" and renaming.leaves_port(line.line.raw) for line in lines
+        )
+        is_alone = len(self._entries) == 1 and any(lines_about_another_host(parts, last.address))
+        if has_port or is_alone or any(renaming.mentions_address(line.line.raw) for line in lines):
+            return Checks(obstacle=f"a check of {last} may name that server")
+        try:
+            main = [line for entry in _check_lines(parts[0]) for line in _copied(layout, entry)]
+            side = [
+                line for part in parts[1:] for entry in _check_lines(part) for line in _copied(layout, entry)
+            ]
+        except _NotCopyable:
+            return Checks(obstacle="the checks of the others are not written in their blocks")
+        return Checks(check_kinds(parts), main, side)
+
+    def _form(self, server: Entry) -> tuple[str, ...]:
+        if not self._extensions:
+            return self._layout.remembered(server, _form)
+        return tuple(
+            sorted(line for part in self._parts(server) for line in self._layout.remembered(part, _form))
+        )
+
+
+def check_kinds(parts: Sequence[Entry]) -> list[str]:
+    """Return the kinds of the checks in the entries of a server."""
+    return [entry.keyword for part in parts for entry in part.children if entry.keyword in KINDS]
+
+
+def lines_about_another_host(parts: Sequence[Entry], address: Address) -> Iterator[Entry]:
+    """Yield the lines that decide what a check of this server tests, and do not have its address."""
+    renaming = Renaming({address}, address=None, old_port=0, new_port=0)
+    for check in (entry for part in parts for entry in part.children):
+        for line in check.children:
+            if (check.keyword, line.keyword) in TARGET_LINES and not renaming.mentions_address(line.line.raw):
+                yield line
+
+
+def _check_lines(server: Entry) -> list[Entry]:
+    return [entry for entry in server.children if entry.keyword in KINDS or entry.keyword in FOR_CHECKS]
+
+
+def _form(server: Entry) -> tuple[str, ...]:
+    """Return the checks of a server in a form that is independent of layout, quotes or the order of lines."""
+    return tuple(sorted(map(_canonical, _check_lines(server))))
+
+
+def _canonical(entry: Entry) -> str:
+    # The order counts among lines with the same keyword, and in a dialogue.
+    inner = (
+        entry.children
+        if entry.keyword == "EXPECT_CHECK"
+        else sorted(entry.children, key=lambda each: each.keyword)
+    )
+    return repr((entry.line.texts, [_canonical(each) for each in inner]))
+
+
+class _NotCopyable(Exception):
+    pass
+
+
+def _copied(layout: Layout, entry: Entry) -> list[NewLine]:
+    """Return an entry's text, or its expanded lines if it comes from a variable, a loop or the like."""
+    if layout.is_editable(entry):
+        text = layout.document(entry.file).text_of(entry)
+        assert entry.parent is not None
+        if entry.file == entry.parent.file and not DEFINITION.search(text) and "include" not in text:
+            return [NewLine(text)]
+    # A secret may be kept in a file that fewer users can read.
+    if has_secret(entry.line.raw) or not is_writable(entry.line.raw, layout.defined):
+        raise _NotCopyable
+    if not entry.is_block:
+        return [NewLine(entry.line.raw)]
+    return nested(entry.line.raw, [line for child in entry.children for line in _copied(layout, child)])

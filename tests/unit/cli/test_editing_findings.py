@@ -1,0 +1,452 @@
+"""What an edit says of its result, what a new server gets from its pool, and edits at the same time."""
+
+import json
+import os
+import random
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from lab import edits
+
+from keepalive_py.cli import ctl
+from keepalive_py.cli.editing import layout, lock, storage
+from keepalive_py.cli.editing.preview import unified_diff
+from keepalive_py.library import EditError, Editor, load
+
+MAIN, SIDE = Path("keepalived.conf"), Path("keepalive_py.conf")
+SHOP = "192.0.2.10:80"
+REQUIRED = "lb_algo rr\nlb_kind NAT\nprotocol TCP\n"
+TCP = "TCP_CHECK {\nconnect_timeout 3\n}\n"
+HTTP = "HTTP_GET {\nurl {\npath /a\n}\nurl {\npath /b\n}\n}\n"
+MISC = 'MISC_CHECK {\nmisc_path "/bin/true -h db1.example.org"\n}\n'
+SIDE_TEXT = "virtual_server 192.0.2.10 80 {\nname shop\n%s}\n"
+REDIS = "real_server 10.0.0.%d 8080 {\nREDIS_CHECK {\npassword hunter2\n}\n}\n"
+
+
+def pool(*bodies, ports=(8080, 8080, 8080), more=""):
+    servers = (f"real_server 10.0.0.{n} {ports[n - 1]} {{\n{body}}}\n" for n, body in enumerate(bodies, 1))
+    return f"virtual_server 192.0.2.10 80 {{\n{REQUIRED}{more}{''.join(servers)}}}\n"
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    MAIN.write_text(pool(TCP, TCP))
+
+
+@pytest.fixture
+def run(capsys):
+    def command(*words):
+        try:
+            status = ctl.main(["config", words[0], "-f", str(MAIN), *words[1:]])
+        except SystemExit as end:
+            status = end.code
+        return status, "".join(capsys.readouterr())
+
+    return command
+
+
+def findings(method, *arguments, **options):
+    with Editor(MAIN) as editor:
+        getattr(editor, method)(*arguments, **options)
+        return {each.code: each for each in editor.findings()}
+
+
+def servers():
+    found = load(MAIN, strict=False).virtual_server(SHOP).real_servers
+    return {f"{each.address}:{each.port}": [check.kind for check in each.checks] for each in found}
+
+
+# A new server and its pool
+
+
+def test_a_new_server_follows_its_pool(run):
+    status, text = run("add-server", "10.0.0.9", "--service", SHOP)
+    assert status == 0
+    assert "gets the port 8080 and the check TCP_CHECK of the other servers" in text
+    assert "warning" not in text
+    assert run("add-server", "10.0.0.9", "--service", SHOP) == (0, "nothing to change\n")
+    assert servers()["10.0.0.9:8080"] == ["TCP_CHECK"]
+    for old in ("10.0.0.1", "10.0.0.2"):
+        run("remove-server", old)
+    assert run("add-server", "10.0.0.9", "--service", SHOP) == (0, "nothing to change\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        pool(
+            "weight 2\nvirtualhost a.test\n" + HTTP, HTTP.replace("\n", " # x\n") + 'virtualhost "a.test"\n'
+        ),
+        pool("include check.conf\n", "include check.conf\n"),
+        "$CHECK=HTTP_GET { url { path /a } }\n" + pool(*["virtualhost a.test\n$CHECK\n"] * 2),
+    ],
+)
+def test_checks_are_the_same_however_they_are_written(text):
+    Path("check.conf").write_text("virtualhost a.test\n" + HTTP)
+    MAIN.write_text(text)
+    assert findings("add_server", "10.0.0.9", service=SHOP).keys() == {"follows-pool"}
+    new = load(MAIN).virtual_server(SHOP).real_servers[-1]
+    assert (new.weight, new.checks[0].settings["virtualhost"]) == (1, "a.test")
+
+
+def test_checks_of_the_side_file_stay_there():
+    SIDE.write_text(SIDE_TEXT % (REDIS % 1 + REDIS % 2))
+    findings("add_server", "10.0.0.9", service="shop")
+    assert servers()["10.0.0.9:8080"] == ["TCP_CHECK", "REDIS_CHECK"]
+    assert "REDIS" not in MAIN.read_text()
+
+
+@pytest.mark.parametrize(
+    ("text", "server", "result"),
+    [
+        (pool(TCP, HTTP), "10.0.0.9", "10.0.0.9:8080"),
+        (pool(TCP, ""), "10.0.0.9", "10.0.0.9:8080"),
+        (pool(*(f"TCP_CHECK {{\nconnect_ip 10.0.0.{n}\n}}\n" for n in (1, 2))), "10.0.0.9", "10.0.0.9:8080"),
+        (pool(*["TCP_CHECK {\nconnect_ip 10.0.0.1\n}\n"] * 2), "10.0.0.9", "10.0.0.9:8080"),
+        (pool(*["TCP_CHECK {\nconnect_port 8080\n}\n"] * 2), "10.0.0.9:81", "10.0.0.9:81"),
+        (pool(MISC), "10.0.0.9", "10.0.0.9:8080"),
+        (pool(TCP, TCP), "10.0.0.1:81", "10.0.0.1:81"),
+    ],
+)
+def test_a_server_that_cannot_get_the_checks_is_added_with_a_warning(text, server, result):
+    MAIN.write_text(text)
+    found = findings("add_server", server, service=SHOP)
+    assert servers()[result] == []
+    assert "no-check" in found
+    like = found["differs-from-pool"].notes[0].partition("--like ")[2].rstrip("`")
+    findings("remove_server", result)
+    findings("add_server", result, like=like)
+    assert servers()[result]
+
+
+def test_with_different_ports_a_new_server_gets_that_of_the_service():
+    MAIN.write_text(pool(TCP, TCP, ports=(8080, 8081)))
+    assert "8080, 8081" in findings("add_server", "10.0.0.9", service=SHOP)["differs-from-pool"].summary
+    assert servers()["10.0.0.9:80"] == ["TCP_CHECK"]
+
+
+def test_a_server_that_was_added_on_the_port_of_its_service_is_not_added_again():
+    MAIN.write_text(pool(TCP, TCP, "", ports=(8080, 8080, 80)))
+    assert not Editor(MAIN).add_server("10.0.0.3", service=SHOP)
+
+
+def test_a_check_that_is_given_replaces_those_of_the_pool():
+    findings("add_server", "10.0.0.8", service=SHOP, settings={"HTTP_GET/url/path": "/"})
+    findings("add_server", "10.0.0.9", service=SHOP, settings={"TCP_CHECK": False})
+    assert (servers()["10.0.0.8:8080"], servers()["10.0.0.9:8080"]) == (["HTTP_GET"], [])
+
+
+@pytest.mark.parametrize(("check", "words"), [(TCP, ["TCP_CHECK"]), (HTTP, ["HTTP_GET/url/path", "/b"])])
+def test_a_script_that_adds_the_check_afterwards_gets_no_second_one(run, check, words):
+    MAIN.write_text(pool(check, check))
+    assert run("add-server", "10.0.0.9", "--service", SHOP)[0] == 0
+    assert run("set", *words, "--server", "10.0.0.9")[0] == 0
+    assert servers()["10.0.0.9:8080"] == servers()["10.0.0.1:8080"]
+
+
+def test_nodes_that_see_different_pools_get_the_same_server():
+    MAIN.write_text(pool(TCP, more="@lb1 real_server 10.0.0.5 81 { }\n@lb2 delay_loop 9\n"))
+    assert "no-check" in findings("add_server", "10.0.0.9", service=SHOP)
+    assert MAIN.read_text().count("10.0.0.9") == 1
+
+
+def test_a_pool_becomes_a_list(run):
+    words = ("set", "real_server", "10.0.0.2", "10.0.0.8", "10.0.0.9:81", "--service", SHOP)
+    assert run(*words)[0] == 0
+    assert servers() == dict.fromkeys(("10.0.0.2:8080", "10.0.0.8:8080", "10.0.0.9:81"), ["TCP_CHECK"])
+    assert run(*words) == (0, "nothing to change\n")
+    assert run("set", "real_server", "--service", SHOP)[0] == 1
+
+
+# Findings
+
+
+def test_only_the_findings_that_an_edit_adds_are_printed(run):
+    MAIN.write_text(pool("", TCP).replace("80 {", "81 {", 1) + pool(TCP, TCP))
+    status, text = run("unset", "TCP_CHECK", "--server", "10.0.0.1", "--service", SHOP)
+    assert (status, text.count("warning")) == (0, 1)
+    assert "keepalived.conf:17: warning[no-check]: real server 10.0.0.1:8080 has no check" in text
+    reply = json.loads(run("unset", "TCP_CHECK", "--server", "10.0.0.2", "--service", SHOP, "--json")[1])
+    assert [(each["code"], each["line"]) for each in reply["findings"]] == [("no-check", 19)]
+
+
+VRRP = """\
+vrrp_script alive { script /bin/true }
+vrrp_instance web {
+interface eth0
+virtual_router_id 1
+garp_master_delay 9
+virtual_ipaddress { 192.0.2.10 }
+track_script { alive weight 3 }
+preempt
+}
+"""
+
+
+@pytest.mark.parametrize(
+    ("text", "path", "value", "target", "line"),
+    [
+        (pool(TCP), "connect_timeout", 10, {"service": SHOP}, "connect_timeout 3"),
+        (pool(TCP), "connect_timeout", 10, {"server": "10.0.0.1"}, "connect_timeout 3"),
+        (pool("", "weight 2\n"), "weight", 5, {"service": SHOP}, "weight 2"),
+        (
+            pool(HTTP.replace("url", "nb_get_retry 3\nurl", 1)),
+            "retry",
+            2,
+            {"service": SHOP},
+            "nb_get_retry 3",
+        ),
+        (
+            pool(HTTP.replace("/b", "/b\nvirtualhost a")),
+            "HTTP_GET/virtualhost",
+            "b",
+            {"server": "10.0.0.1"},
+            "virtualhost a",
+        ),
+        (VRRP, "global_defs/vrrp_garp_master_delay", 2, {}, "garp_master_delay 9"),
+        (VRRP, "vrrp_script alive/weight", 2, {}, "alive weight 3"),
+        (VRRP, "vrrp_instance web/nopreempt", True, {}, "preempt"),
+    ],
+)
+def test_the_line_that_overrides_a_setting_is_named(text, path, value, target, line):
+    MAIN.write_text(text)
+    found = findings("set", path, value, **target)["overridden"]
+    assert found.summary.startswith(f"`{line}`")
+    assert line in MAIN.read_text().splitlines()[found.line - 1]
+
+
+def test_a_later_call_settles_a_finding():
+    editor = Editor(MAIN)
+    editor.set("connect_timeout", 10, service=SHOP)
+    editor.unset("TCP_CHECK/connect_timeout", server="10.0.0.1")
+    assert [each.line for each in editor.findings()] == [12]
+    editor.unset("TCP_CHECK/connect_timeout", server="10.0.0.2")
+    assert editor.findings() == []
+
+
+@pytest.mark.parametrize(
+    ("text", "words", "expected"),
+    [
+        (pool(TCP), ("set", "uthreshold", "0", "--server", "10.0.0.1"), "not its meaning"),
+        (
+            pool(TCP),
+            ("unset", "connect_timeout", "--server", "10.0.0.1"),
+            "`connect_timeout 3` in `TCP_CHECK` stays",
+        ),
+        (pool(TCP), ("remove-server", "10.0.0.1:80"), "10.0.0.1:8080 stays"),
+        (
+            pool(TCP, TCP, more="sorry_server 10.0.0.1 81\n"),
+            ("remove-server", "10.0.0.1"),
+            "stays as `sorry_server`",
+        ),
+        (pool(TCP, more="include gone.conf\n"), ("remove-server", "10.0.0.7"), "no such file: gone.conf"),
+        (
+            pool(MISC),
+            ("add-server", "10.0.0.9", "--like", "10.0.0.1"),
+            "set `MISC_CHECK/misc_path` of the new",
+        ),
+        (
+            pool(TCP, ""),
+            ("add-server", "10.0.0.2", "--like", "10.0.0.1"),
+            "exists already, without the TCP_CHECK",
+        ),
+        (VRRP, ("set", "vrrp_instance web/authentication/auth_pass", "x"), "no effect without `auth_type`"),
+    ],
+)
+def test_an_edit_says_when_it_does_less_than_it_seems(run, text, words, expected):
+    MAIN.write_text(text)
+    status, output = run(*words)
+    assert status == 0
+    assert expected in output
+
+
+def test_a_hard_link_is_mentioned():
+    os.link(MAIN, "other.conf")
+    assert "hard-link" in findings("set", "weight", 5, server="10.0.0.1")
+
+
+def test_a_line_with_an_unknown_keyword_can_be_removed(run):
+    MAIN.write_text(pool(TCP.replace("3", "3\nnb_get_retry 3"), more="nat_mask 255.0.0.0\nwieght 2\n"))
+    assert run("unset", "wieght", "--service", SHOP)[0] == 0
+    assert run("unset", "wieght", "--service", SHOP)[0] == 1
+    for _ in range(2):
+        assert run("unset", "nat_mask", "--service", SHOP)[0] == 0
+        assert run("unset", "TCP_CHECK/nb_get_retry", "--server", "10.0.0.1")[0] == 0
+    assert MAIN.read_text() == pool(TCP)
+
+
+@pytest.mark.parametrize(
+    "words", [("remove-server", "10.0.0.1"), ("set", "weight", "2", "--server", "10.0.0.1")]
+)
+def test_the_encoding_of_an_unreadable_file_is_named(run, words):
+    MAIN.write_text(pool(TCP), encoding="utf-16")
+    status, text = run(*words)
+    assert status == 1
+    assert "UTF-16" in text
+
+
+@pytest.mark.parametrize("option", ["-h", "-hdb3"])
+def test_an_option_in_a_value_does_not_print_the_help(run, option):
+    status, text = run("set", "MISC_CHECK/misc_path", "/bin/check", option, "db3", "--server", "10.0.0.1")
+    assert status == 2
+    assert "one pair of quotes" in text
+    assert run("set", "-h") == run("set", "--help")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("REDIS_CHECK/password=hunter2",),
+        ("REDIS_CHECK/pasword:hunter2",),
+        ("REDIS_CHECK/password hunter2",),
+        ("REDIS_CHECK/password/hunter2",),
+        ("REDIS_CHECK/password", "-Xhunter2"),
+        ("REDIS_CHECK/password", "--json=hunter2"),
+        ("REDIS_CHECK/password", "a", "hunter2"),
+        ("REDIS_CHECK/password", 'hunter2"'),
+        ("HTTP_GET/http_header", "hunter2"),
+    ],
+)
+def test_no_refusal_repeats_a_secret(run, words):
+    status, text = run("set", *words, "--server", "10.0.0.1")
+    assert status != 0
+    assert "hunter2" not in text
+
+
+def test_the_placeholder_of_a_secret_is_no_value():
+    for path, value in (("REDIS_CHECK/password", "********"), ("HTTP_GET/http_header", "Token: ********")):
+        with pytest.raises(EditError, match="hidden secret"):
+            Editor(MAIN).set(path, value, server="10.0.0.1")
+
+
+@pytest.mark.needs("CAP_CHOWN")
+def test_an_owner_that_cannot_be_kept_is_named(monkeypatch):
+    def deny(*_):
+        raise PermissionError(1, os.strerror(1))
+
+    os.chown(MAIN, 1234, 4321)
+    monkeypatch.setattr(os, "fchown", deny)
+    with pytest.raises(EditError, match=r"owner and group cannot be kept \(user 1234, group 4321.*`chown "):
+        findings("set", "weight", 5, server="10.0.0.1")
+
+
+# Interruptions, and edits at the same time
+
+
+@pytest.mark.parametrize(
+    ("method", "name", "options"),
+    [
+        ("add_server", "10.0.0.9", {"like": "10.0.0.1", "settings": {"REDIS_CHECK/retry": 4, "weight": 2}}),
+        ("add_service", "192.0.2.11:80", {"like": SHOP, "settings": {"name": "blog"}}),
+        ("add_service", "192.0.2.11:80", {"like": SHOP, "servers": ["10.0.0.9"]}),
+    ],
+)
+def test_a_repeated_copy_completes_what_a_kill_between_the_files_has_left(method, name, options):
+    SIDE.write_text(SIDE_TEXT % (REDIS % 1))
+    findings(method, name, **options)
+    complete = edits.snapshot(Path())
+    SIDE.write_text(SIDE_TEXT % (REDIS % 1))
+    findings(method, name, **options)
+    assert edits.snapshot(Path()) == complete
+    assert not getattr(Editor(MAIN), method)(name, **options)
+
+
+def test_a_cancelled_job_writes_all_files(monkeypatch):
+    SIDE.write_text(SIDE_TEXT % (REDIS % 1))
+    write = storage.write_atomic
+
+    def write_and_interrupt(*arguments, **options):
+        write(*arguments, **options)
+        signal.raise_signal(signal.SIGINT)
+
+    monkeypatch.setattr(storage, "write_atomic", write_and_interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        findings("add_server", "10.0.0.9", like="10.0.0.1")
+    assert servers()["10.0.0.9:8080"] == ["TCP_CHECK", "REDIS_CHECK"]
+
+
+def test_commands_at_the_same_time_all_succeed():
+    command = [
+        sys.executable,
+        "-m",
+        "keepalive_py.cli.ctl",
+        "config",
+        "add-server",
+        "--service",
+        SHOP,
+        "-f",
+        MAIN,
+    ]
+    processes = [subprocess.Popen([*command, f"10.0.1.{n}"]) for n in range(1, 6)]
+    assert [process.wait(timeout=120) for process in processes] == [0] * 5
+    assert len(servers()) == 7
+
+
+def test_an_editor_in_a_with_block_builds_on_the_edit_before_it():
+    late = Editor(MAIN)
+    findings("add_server", "10.0.0.8", service=SHOP)
+    with late:
+        assert len(late.configuration().virtual_server(SHOP).real_servers) == 3
+        late.add_server("10.0.0.9", service=SHOP)
+    assert len(servers()) == 4
+
+
+def test_the_wait_for_another_edit_is_limited(run, monkeypatch):
+    monkeypatch.setattr(lock, "TIMEOUT", 0.05)
+    with Editor(MAIN):
+        status, text = run("remove-server", "10.0.0.1")
+        assert run("remove-server", "10.0.0.1", "--preview")[0] == 0
+    assert status == 1
+    assert "other edits have locked" in text
+    assert run("remove-server", "10.0.0.1")[0] == 0
+
+
+def test_an_exception_saves_nothing_and_releases_the_lock(run):
+    with pytest.raises(ZeroDivisionError), Editor(MAIN) as editor:
+        editor.set("weight", editor.remove_server("10.0.0.1") // 0, server="10.0.0.2")
+    assert len(servers()) == 2
+    assert run("remove-server", "10.0.0.2")[0] == 0
+
+
+def test_the_pending_configuration_is_a_snapshot():
+    editor = Editor(MAIN)
+    editor.remove_server("10.0.0.1")
+    pending = editor.configuration()
+    editor.add_server("10.0.0.9", service=SHOP)
+    assert list(pending.services.values()) == [["[10.0.0.2]:tcp:8080"]]
+    assert len(servers()) == 2
+
+
+# Cost
+
+
+def test_many_calls_read_the_files_once(monkeypatch):
+    outlines = []
+    outline = layout.outline
+    monkeypatch.setattr(layout, "outline", lambda path, lines: outlines.append(path) or outline(path, lines))
+    Path("pool.conf").write_text(f"real_server 10.0.0.3 8080 {{\n{TCP}}}\n")
+    MAIN.write_text(pool(TCP, TCP, more="include pool.conf\n"))
+    SIDE.write_text(SIDE_TEXT % (REDIS % 1))
+    with Editor(MAIN) as editor:
+        for n in range(1, 4):
+            editor.add_server(f"10.0.1.{n}", like=f"10.0.0.{n}", settings={"alpha": True})
+            editor.remove_server(f"10.0.0.{n}")
+        assert editor.findings() == []
+    assert outlines == [str(MAIN), str(SIDE)]
+    assert list(servers()) == ["10.0.1.3:8080", "10.0.1.1:8080", "10.0.1.2:8080"]
+
+
+@pytest.mark.needs("patch")
+@pytest.mark.parametrize("seed", range(10))
+def test_the_preview_of_many_changes_is_a_patch(seed):
+    rng = random.Random(seed)
+    old = [f"line {rng.randrange(rng.choice((3, 50)))}\n" for _ in range(300)]
+    new = [each for line in old for each in rng.choice(([line],) * 9 + ([], [line, rng.choice(old)]))]
+    MAIN.write_text("".join(old))
+    diff = unified_diff({"file": "".join(old)}, {"file": "".join(new)})
+    subprocess.run(["patch", "-s", "-F0", MAIN], input=diff.encode(), check=True)
+    assert MAIN.read_text() == "".join(new)
