@@ -264,7 +264,11 @@ class Layout:
         before = document.text[document.start_of_physical_line(span.line) :][: span.column - 1]
         if self._files.is_rendered(span.file):
             raise EditError(f"{self.position(span)}: the new block belongs here: edit this template")
-        if "}" in before:
+        if "}" in before:  # the block before it ends on this line
+            assert entry.parent is not None
+            previous = entry.parent.children[entry.parent.children.index(entry) - 1]
+            if previous.last_line.span.file == span.file and not self.why_not_editable(previous.last_line):
+                return document.insert_after(previous.last_line, "", lines)
             raise EditError(f"{self.position(span)}: the new block belongs here: break this line at the `}}`")
         return document.insert_above(span, lines)
 
