@@ -517,7 +517,13 @@ def play_vrrp(seed: int, directory: Path) -> list[str]:
     for _ in range(rng.randint(1, 3)):
         edit, before, old = model.edit(), snapshot(directory), load(main)
         editor = Editor(main)
-        edit.make(editor)
+        try:
+            edit.make(editor)
+        except EditError as error:
+            if "must differ in the copy, but is in an included file" not in str(error):
+                raise
+            counts.append("refused: the addresses of the original are in an included file")
+            break
         predicted = editor.changes()
         editor.save()
         after, old_dump, dump = snapshot(directory), dump, dump_of(main)

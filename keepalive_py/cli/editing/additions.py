@@ -148,6 +148,12 @@ class _NewBlock:
             raise EditError(
                 "the copy needs an address of its own: give `virtual_ipaddress` with --set, or `settings`"
             )
+        for block in original.named(*owned):
+            if block.file != original.file:
+                raise EditError(
+                    f"{layout.position(block.line.span)}: `{block.keyword}` must differ in the copy, but is "
+                    "in an included file: copy the block by hand, or add it without --like"
+                )
         self._node.apply([layout.insert_after(original, [NewLine(text)])])
         for keyword in owned:
             # A list that is set keeps its place, unless its entries cannot be replaced one by one.
