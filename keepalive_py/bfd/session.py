@@ -91,7 +91,9 @@ class Session:
         self._transmit_at = now
         self._detect_at = NO_DEADLINE
         self._planned_interval = NO_DEADLINE  # the interval from which `_transmit_at` was computed
-        self._end_poll()  # initializes `_polling`, `_tx_before_poll` and `_rx_before_poll`
+        self._polling = False
+        self._tx_before_poll = NO_DEADLINE
+        self._rx_before_poll = 0.0
 
     def accepts(self, packet: Control) -> bool:
         """Return whether a packet belongs to this session.

@@ -60,6 +60,8 @@ class HeldAddress:
     is_undecided: bool = False
     # It is announced, but the routing daemon exports it to no peer or does not answer.
     is_unconfirmed: bool = False
+    # The addresses whose drain takes this one away too: those of its VRRP instance or sync group.
+    moves_with: frozenset[Address] = field(default=frozenset(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -227,6 +227,15 @@ class VrrpComponent(Component):
         if self._supervisor is not None:
             self._supervisor.send(messages.SendGratuitous(name))
 
+    def listen_again(self) -> None:
+        """Have the instances in FAULT find out anew whether another node is master."""
+        if self._supervisor is not None:
+            self._supervisor.send(messages.ListenAgain())
+            self._request_status()
+        for name, status in self._instances.items():
+            if status.get("state") == "FAULT":
+                self._instances[name] = {**status, "other_master": None}
+
     def _rename(self, old_names: Mapping[str, str]) -> None:
         """Carry the state of renamed instances over to their new names. `old_names` maps new to old names."""
         renamed_masters = [new for new, old in old_names.items() if new != old and old in self._masters]
@@ -304,7 +313,12 @@ class VrrpComponent(Component):
 
     def addresses(self) -> Iterator[HeldAddress]:
         unfit = self._unfit_instances()
-        for name, addresses in self._addresses_by_instance().items():
+        addresses_of = self._addresses_by_instance()
+        moves_with = {name: frozenset(addresses) for name, addresses in addresses_of.items()}
+        for group in self._settings.groups:
+            of_group = frozenset(address for name in group.members for address in addresses_of.get(name, ()))
+            moves_with |= dict.fromkeys(group.members, of_group)
+        for name, addresses in addresses_of.items():
             if name in self._masters:
                 state = AddressState.SERVING
             elif self._is_drained(addresses):
@@ -317,7 +331,9 @@ class VrrpComponent(Component):
             # An unfit instance is explained by why the node cannot forward, any other by its faults.
             blocker = unfit.get(name) or "; ".join(faults.values())
             for address in addresses:
-                yield HeldAddress(address, state, is_exclusive=True, blocker=blocker)
+                yield HeldAddress(
+                    address, state, is_exclusive=True, blocker=blocker, moves_with=moves_with[name]
+                )
 
     def wake(self) -> None:
         if self._supervisor is not None:

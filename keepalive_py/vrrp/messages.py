@@ -10,9 +10,9 @@ from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 
 __all__ = [
-    "AdvertRefused", "Command", "Configure", "GoOn", "GroupChanged", "Heartbeat", "LowerPriorityReceived",
-    "PriorityChanged", "RequestStatus", "SendGratuitous", "SpareScripts", "StateChanged", "Status", "Stop",
-    "Stopped", "TrackerValues", "YieldMastership",
+    "AdvertRefused", "Command", "Configure", "GoOn", "GroupChanged", "Heartbeat", "ListenAgain",
+    "LowerPriorityReceived", "PriorityChanged", "RequestStatus", "SendGratuitous", "SpareScripts",
+    "StateChanged", "Status", "Stop", "Stopped", "TrackerValues", "YieldMastership",
 ]  # fmt: skip
 
 
@@ -113,6 +113,11 @@ class YieldMastership:
 
     reasons: Mapping[str, str]
     unfit: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class ListenAgain:
+    """Forget whether the instances in FAULT have heard another master, and find that out anew."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -115,3 +115,38 @@ def test_a_program_waits_until_its_node_is_master(pair):
     pair.daemons[1].drain()
     asyncio.run(daemon.wait_master())
     assert pair.observe("blog")[0] == 0
+
+
+def test_a_repeated_drain_listens_anew_and_leaves_the_earlier_one(pair):
+    assert pair.command(0, DRAIN).returncode == 0
+    assert pair.command(1, f"{DRAIN} --force").returncode == 0
+    for _ in range(2):
+        done = pair.command(0, DRAIN)
+        assert (done.returncode, "this node stays out" in done.stderr) == (1, True), done
+        assert reasons(pair, 0) == ["job"]
+        pair.daemons[0].stop()
+        pair.daemons[0].start_and_wait()
+
+
+def test_a_restart_during_the_watch_ends_the_drain(pair):
+    drain_the_peer(pair)
+    with pair.start_command(0, DRAIN) as process:
+        assert "drained" in process.stdout.readline()
+        pair.daemons[0].stop()
+        assert process.wait(timeout=60) != 0
+    pair.daemons[0].start_and_wait()
+    pair.wait_served(dict.fromkeys(VIPS, 0))
+
+
+def test_undrain_fails_while_the_drain_of_another_address_keeps_the_sync_group_out(pair):
+    daemon = pair.daemons[0]
+    daemon.config.write_text(daemon.config.read_text() + "vrrp_sync_group all {\ngroup {\nshop\nblog\n}\n}\n")
+    daemon.reload_and_wait()
+    assert pair.command(0, f"drain --vip {VIPS['blog']} --reason operator").returncode == 0
+    for target in (f"--vip {VIPS['shop']}", "--node"):
+        assert pair.command(0, f"drain {target} --reason job").returncode == 0
+        done = pair.command(0, f"undrain {target} --reason job")
+        assert (done.returncode, f"undrain --vip {VIPS['blog']} --reason operator" in done.stderr) == (
+            5,
+            True,
+        )

@@ -67,7 +67,7 @@ class DrainRequests:
         replaced = [other for other in present if other.reason == drain.reason]
         self._node.drains.set(name, after)
         if name == ALL and successor_seconds:
-            self._successors.watch(drain, successor_seconds)
+            self._successors.watch(drain, successor_seconds, replaced)
         reason = f": {drain.reason}" if drain.reason else ""
         self._event_log.record(
             "address_drained", f"{_describe(name)} drained by {by}{reason}", reason="operator", by=by
@@ -106,17 +106,23 @@ class DrainRequests:
     def _describe_remaining(self, name: str) -> Json:
         """Return the fields that describe the drains which a deletion has left.
 
-        `kept` are those of the same name. `prevailing` are those of the node if the name is an address, and
-        those of single addresses if it is the node. `still_drained` has both, unless one of the target's
-        addresses is free of drains.
+        `kept` are those of the same name, and `prevailing` the others that take one of its addresses away.
+        `still_drained` has both, unless one of the target's addresses is free of drains.
         """
         now = time.time()
         drains = self._node.drains
-        addresses = [str(address) for address in self._node.states()]
+        drained_names = drains.active(now).keys()
+        groups = {
+            held.moves_with or frozenset([held.address])
+            for held in self._node.addresses()
+            if name in (ALL, str(held.address))
+        }
+        # For each group of addresses that move together, the names whose drains keep it out.
+        causes = [drained_names & {ALL, *map(str, group)} for group in groups]
+        other_names = sorted({other for names in causes for other in names} - {name})
         kept = [_as_json(name, drain) for drain in drains.all_of(name, now)]
-        other_names = addresses if name == ALL else [ALL]
         prevailing = [_as_json(other, drain) for other in other_names for drain in drains.all_of(other, now)]
-        is_drained = bool(kept) or all(drains.all_of(other, now) for other in other_names)
+        is_drained = bool(kept) or all(causes)
         return {
             "kept": kept,
             "prevailing": prevailing,

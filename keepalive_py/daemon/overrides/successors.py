@@ -6,16 +6,19 @@ such a drain, and this node becomes master again. It runs in the daemon, so that
 command was killed.
 
 Only a drain that asks for the watch is ended, and only until a successor was heard once. A later failure of
-the peer must not bring back a node on which somebody is working. Silence proves nothing for an instance that
-has never heard a peer, which may be alone on purpose, so its drain stays. If the silence is deceptive, the
-operator loses the drain, and this node competes for the addresses as it did before.
+the peer must not bring back a node on which somebody is working. So an earlier drain that the watched one has
+replaced returns in its place. A stop of the daemon ends the watched drains too, since their commands fail.
+
+Silence proves nothing for an instance that has never heard a peer, which may be alone on purpose, so its
+drain stays. If the silence is deceptive, the operator loses the drain, and this node competes for the
+addresses as it did before.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
@@ -56,39 +59,49 @@ class Successors(Component):
         # The instances that the drain of the node has taken out, each with its state before that.
         self._roles: dict[str, str] = {}
         self._results: dict[Drain, dict[str, str]] = {}
+        self._replaced: dict[Drain, Sequence[Drain]] = {}  # by each drain whose watch is pending
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def note_roles(self) -> None:
         """Remember the state of each instance before a drain of the node.
 
         A backup counts too, because it may be about to take over. A repeated drain keeps the earlier roles.
+        After a restart they are unknown, and an instance without another fault counts as a backup.
         """
         await self._vrrp.refresh()
         roles = {}
         for view in self._vrrp.views():
             if view.status.get("state") in ("MASTER", "BACKUP"):
                 roles[view.name] = view.status["state"]
-            elif view.name in self._roles and self._is_out_by_node_drain(view):
-                roles[view.name] = self._roles[view.name]
+                continue
+            has_no_other_fault = view.status.get("faults", {}).keys() <= {"yield"}
+            if (view.name in self._roles or has_no_other_fault) and self._is_out_by_node_drain(view):
+                roles[view.name] = self._roles.get(view.name, "BACKUP")
         self._roles = roles
 
     def _is_out_by_node_drain(self, view: InstanceView) -> bool:
         drained_names = self._node.drains.current
-        if any(address in drained_names for address in view.status.get("addresses", ())):
-            return False
+        own_addresses = set(view.status.get("addresses", ()))
+        for held in self._vrrp.addresses() if drained_names.keys() - {ALL} else ():
+            if str(held.address) in own_addresses and drained_names.keys() & map(str, held.moves_with):
+                return False
         # The fault "yield" outlasts the drain until the VRRP process has answered.
         return ALL in drained_names or "yield" in view.status.get("faults", {})
 
-    def watch(self, drain: Drain, seconds: float) -> None:
+    def watch(self, drain: Drain, seconds: float, replaced: Sequence[Drain]) -> None:
         """Begin to watch a drain of the node, for at most `seconds`."""
         present = self._node.drains.all_of(ALL, time.time())
         self._results = {other: result for other, result in self._results.items() if other in present}
         if not self._roles:
             return
+        # A replaced drain that is still watched has not succeeded, and only passes on what it has replaced.
+        self._replaced[drain] = [earlier for old in replaced for earlier in self._replaced.get(old, [old])]
+        self._vrrp.listen_again()
         self._set_result(drain, PENDING, list(self._roles))
         task = start_task(self._run(drain, max(seconds, MIN_SECONDS)), self.name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(lambda _: self._replaced.pop(drain, None))
 
     def result_for(self, drain: Drain) -> dict[str, str] | None:
         """Return the `state` of a drain's watch and its `evidence`, or None if the drain has no watch."""
@@ -111,7 +124,7 @@ class Successors(Component):
                 view for view in self._vrrp.views() if view.name in self._roles and not _hears_master(view)
             ]
             if deserted := [view.name for view in unheard if self._lacks_successor(view, is_late=is_late)]:
-                await self._end(drain, deserted)
+                await self._end(drain, f"no other node has taken over vrrp_instance {abbreviate(deserted)}")
                 return
             names = [view.name for view in unheard]
             if is_late or all(map(_knows_silence, unheard)):
@@ -126,15 +139,20 @@ class Successors(Component):
             _knows_silence(view) or (is_late and self._roles[view.name] == "MASTER")
         )
 
-    async def _end(self, drain: Drain, deserted: list[str]) -> None:
-        drains = self._node.drains
-        drains.set(ALL, [other for other in drains.all_of(ALL, time.time()) if other != drain])
-        text = f"Drain of the node ended: no other node has taken over vrrp_instance {abbreviate(deserted)}"
+    async def _end(self, drain: Drain, why: str) -> None:
+        present = self._node.drains.all_of(ALL, time.time())
+        if drain not in present:
+            return
+        others = [other for other in present if other != drain]
+        self._node.drains.set(ALL, [*others, *self._replaced.pop(drain, ())])
+        text = f"Drain of the node ended: {why}"
         log.event(text)
         self._event_log.record("address_undrained", text, reason="operator", by=drain.by)
         await self._on_drain_ended()
 
     async def release(self, *, keep_table: bool) -> None:
+        for drain in list(self._replaced):
+            await self._end(drain, "the daemon stops before it has heard a successor")
         await cancel_and_wait(list(self._tasks))
 
 

@@ -189,11 +189,10 @@ class Port:
         self._timer = self._timer or self._loop.call_later(RETRY_INTERVAL, self._on_timer)
 
     def restart_listening(self) -> None:
-        """Set `listens_since` to now after a change of state, unless the router cannot receive."""
+        """Forget the master that was heard. Set `listens_since` to now, unless the router cannot receive."""
         # `max` keeps infinity, which means "cannot receive". Only `Speaker` replaces that value.
         self.listens_since = max(self.listens_since, self._loop.time())
-        if self.router.state is RouterState.MASTER:  # the master that it has heard before is gone
-            self.heard_until = -math.inf
+        self.heard_until = -math.inf
 
     def attempt(self, step: str) -> log.attempt:
         """Return a context manager that catches the exception of a step, so that the next steps still run.

@@ -245,7 +245,6 @@ class History:
         return f"drain --node --wait 30s --lock-timeout 0{reason_option(reason)}"
 
     def drain_node(self, node, reason):
-        self.node_drains[node].discard(reason)
         is_success = not self.run(node, self.node_drain_line(reason)).returncode
         if is_success:
             self.node_drains[node].add(reason)
@@ -254,7 +253,6 @@ class History:
 
     def kill_node_drain(self, node, reason):
         """Cancel the job while it waits. The next actor may come before the daemon has heard a successor."""
-        self.node_drains[node].discard(reason)
         with self.site.start_command(node, self.node_drain_line(reason)) as process:
             process.stdout.readline()
             process.kill()

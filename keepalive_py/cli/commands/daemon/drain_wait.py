@@ -101,13 +101,15 @@ def _successor_of(created: Row, drains: list[Row]) -> Row | None:
     """
     if not created.get("successor"):
         return None
-    own = next((drain for drain in drains if drain["reason"] == created["reason"]), None)
+    # A newer drain with the same reason has replaced this one. An older one has returned after its end.
+    same_reason = (drain for drain in drains if drain["reason"] == created["reason"])
+    own = next((drain for drain in same_reason if drain["created_at"] >= created["created_at"]), None)
     if own is not None:
         return dict(
             own["successor"] or {"state": "not_verified", "evidence": "the watch for a successor was lost"}
         )
     lines = [
-        "the drain has ended, because no other node was heard to take over as VRRP master",
+        "the drain has ended, and no other node was heard to take over as VRRP master",
         "  hint: run `keepalive-ctl vrrp` on the peer, which may be drained or down, or use --force",
     ]
     if drains:
