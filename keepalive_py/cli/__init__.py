@@ -9,8 +9,7 @@
 | `client`, `proxy` | access to the control socket: for commands, for a browser |
 | `output`, `terminal` | output with control characters escaped; tables and colours |
 | `start`, `first_steps`, `start_check`, `checks_only` | the daemon's start, and its variants |
-| `reading`, `nodes`, `reports` | how commands and the library read and compare configurations |
-| `editing/`, `takeover/` | the code behind the commands that edit files, and behind `takeover` |
+| `takeover/` | the code behind the command of that name |
 
 Both programs turn every exception into a message and an exit status. KEEPALIVE_PY_DEBUG=1 shows the
 traceback.

@@ -15,7 +15,6 @@ from keepalive_py.cli import start
 from keepalive_py.cli.client import checks_only_socket
 from keepalive_py.cli.options import UsageError
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.reading import with_checkout
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.checks_only_host import ChecksOnlyHost
@@ -25,6 +24,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.reading import with_checkout
 from keepalive_py.net import MEMORY
 from keepalive_py.system import disk, late_imports, log, log_setup, process
 from keepalive_py.system.listeners import find_listener

@@ -6,13 +6,13 @@ import sys
 from typing import TextIO
 
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.reading import load_with_tokens
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, main_directory
+from keepalive_py.editing.reading import load_with_tokens
 from keepalive_py.net import AUTO, DPVS, MEMORY
 from keepalive_py.notify.omega import ignored_omega
 from keepalive_py.notify.script_text import all_scripts

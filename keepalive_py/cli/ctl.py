@@ -69,7 +69,7 @@ FILES = (
     "toa",
     "lab",
 )
-EDITING_WORDS = ("add-server", "remove-server", "add-service", "remove-service", "set", "unset")
+EDITING_WORDS = ("add", "add-server", "remove-server", "add-service", "remove-service", "set", "unset")
 # The files to import for a command, if its name does not give the file (see `commands`). A command of
 # `config` or `announcer` that is neither here nor the name of a file is a former name, and needs all files.
 FILES_OF_COMMAND = {

@@ -52,13 +52,13 @@ def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config)
     """Return the trackers that count for an instance: its own, and those of its sync group.
 
     If both track an object, the group's tracker counts, unless the instance tracks it with weight 0."""
-    instance_trackers = _listed_trackers(instance, config)
+    instance_trackers = listed_trackers(instance, config)
     if _restriction_advice(instance, group):
         instance_trackers = filter(None, map(_restrict_weight, instance_trackers))
     trackers = {(tracker.kind, tracker.name): tracker for tracker in instance_trackers}
     if group is not None:
         has_owner = _has_owner(group, config)
-        for tracker in _listed_trackers(group, config):
+        for tracker in listed_trackers(group, config):
             key = (tracker.kind, tracker.name)
             if key not in trackers or trackers[key].weight:
                 trackers[key] = tracker._replace(weight=0) if has_owner else tracker
@@ -71,7 +71,7 @@ def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[Finding]
     reason = _restriction_advice(instance, group)
     if not reason:
         return
-    for tracker in _listed_trackers(instance, config):
+    for tracker in listed_trackers(instance, config):
         effective = _restrict_weight(tracker)
         if effective != tracker:
             effect = "is ignored, because it has a weight" if effective is None else "counts as with weight 0"
@@ -83,7 +83,7 @@ def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
     """Yield a warning for each weight of a sync group that does not count because of an address owner."""
     if not _has_owner(group, config):
         return
-    for tracker in _listed_trackers(group, config):
+    for tracker in listed_trackers(group, config):
         if tracker.weight:
             yield f"the tracked {tracker.kind} `{tracker.name}` counts as with weight 0; {OWNER_ADVICE}"
 
@@ -139,7 +139,7 @@ def _has_owner(group: SyncGroup, config: Config) -> bool:
     return any(member is not None and priority_of(member) == OWNER for member in members)
 
 
-def _listed_trackers(block: StateKeywords, config: Config) -> Iterator[Tracker]:
+def listed_trackers(block: StateKeywords, config: Config) -> Iterator[Tracker]:
     """Yield the trackers that a block lists, without those whose object does not exist.
 
     If a line has no weight or `reverse`, that of the object's definition applies, such as its `vrrp_script`.

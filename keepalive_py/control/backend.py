@@ -64,7 +64,7 @@ class Backend(Protocol):
 
     async def listing(self, resource: str, query: Mapping[str, Any]) -> list[bytes]:
         """Return the snapshot, overview, services, servers or checks as JSON in chunks. `query` selects by
-        service, server and state (see `daemon.status.selection`)."""
+        service, server and state (see `plan.selection`)."""
 
     def run_checks(self, service: str, server: str) -> int:
         """Start the checks of these servers now, and return how many were started."""

@@ -50,7 +50,6 @@ from keepalive_py.daemon.reload.private_files import fill_private_file
 from keepalive_py.daemon.status.context import NO_COUNTERS, AllCounters, SnapshotContext
 from keepalive_py.daemon.status.initial_counts import NO_HANDSHAKES, with_initial_counts
 from keepalive_py.daemon.status.overview import overview_rows
-from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.snapshot import (
     check,
     measured_service,
@@ -68,6 +67,7 @@ from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import IPVS
 from keepalive_py.node.component import Node
+from keepalive_py.plan.selection import Selector
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator

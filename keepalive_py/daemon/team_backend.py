@@ -27,12 +27,12 @@ from keepalive_py.daemon.control_backend import ROWS, ControlBackend, count_serv
 from keepalive_py.daemon.overrides.requests import target_of
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.daemon.status.initial_counts import NO_HANDSHAKES
-from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.team_problems import problems_of
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.node.component import Node
+from keepalive_py.plan.selection import Selector
 
 __all__ = ["TeamBackend"]
 

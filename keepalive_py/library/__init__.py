@@ -11,8 +11,8 @@ The package is a thin layer over the code of the `keepalive-ctl` commands.
 """
 
 from keepalive_py.cli.client import NotAnswered, RequestRejected
-from keepalive_py.cli.editing.errors import EditError, FilesChanged
-from keepalive_py.cli.reports import Change
+from keepalive_py.editing.errors import EditError, FilesChanged
+from keepalive_py.editing.reports import Change
 from keepalive_py.errors import ConfigError, KeepaliveError
 from keepalive_py.library.blocks import Check, CheckKind, DnsPool, RealServer, VirtualServer
 from keepalive_py.library.checks import CheckResult, run_checks, watch_checks

@@ -17,12 +17,12 @@ from keepalive_py.cli.commands import try_checks
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.only_checks import only_checks
-from keepalive_py.daemon.status.selection import is_service
 from keepalive_py.health.verdict import Reason, Unknown
 from keepalive_py.library.blocks import CheckKind
 from keepalive_py.library.configuration import Configuration
 from keepalive_py.library.events import Event
 from keepalive_py.library.monitor import Monitor, unknown_event
+from keepalive_py.plan.selection import is_service
 from keepalive_py.pools.members import pools_of
 from keepalive_py.system import log
 

@@ -1,7 +1,7 @@
 """`load`, `diff` and `lint` of the library.
 
 With `@ID` conditions, the same files mean something else on each node. So they are read once for each node
-(see `cli.nodes`). The name of the node is "" if one reading is enough. A `Reading` is the result for one
+(see `editing.nodes`). The name of the node is "" if one reading is enough. A `Reading` is the result for one
 node: `written` as the parser returns it, and `ready` after this host has examined its scripts and keys.
 The `config` of either is None if the files give no configuration that could run.
 """
@@ -15,18 +15,17 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NoReturn
 
-from keepalive_py.cli.editing.findings import Finding, finding_of
-from keepalive_py.cli.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
-from keepalive_py.cli.reading import with_checkout
-from keepalive_py.cli.reports import Change, changes_between, errors_of, warnings_of
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import node_of
-from keepalive_py.daemon.status.selection import is_service
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.findings import Finding, finding_of
+from keepalive_py.editing.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
+from keepalive_py.editing.reading import with_checkout
+from keepalive_py.editing.reports import Change, changes_between, errors_of, warnings_of
 from keepalive_py.errors import ConfigError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.library.blocks import VirtualServer, describe_service
@@ -38,6 +37,7 @@ from keepalive_py.library.vrrp_blocks import (
     describe_instances,
     describe_scripts,
 )
+from keepalive_py.plan.selection import is_service
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import SUFFIXES, find_template
 from keepalive_py.system.log import diagnostic_line

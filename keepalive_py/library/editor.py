@@ -7,16 +7,16 @@ from contextlib import ExitStack
 from functools import partial
 from typing import Self
 
-from keepalive_py.cli.editing.additions import add
-from keepalive_py.cli.editing.findings import Finding, finding_of
-from keepalive_py.cli.editing.keywords import unset_keyword
-from keepalive_py.cli.editing.lock import EditLock
-from keepalive_py.cli.editing.servers import add_server_for_all_nodes, remove_server, set_keyword_or_servers
-from keepalive_py.cli.editing.services import add_service, remove_service
-from keepalive_py.cli.editing.session import Session
-from keepalive_py.cli.editing.values import Value
-from keepalive_py.cli.reports import Change
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.additions import add
+from keepalive_py.editing.findings import Finding, finding_of
+from keepalive_py.editing.keywords import unset_keyword
+from keepalive_py.editing.lock import EditLock
+from keepalive_py.editing.reports import Change
+from keepalive_py.editing.servers import add_server_for_all_nodes, remove_server, set_keyword_or_servers
+from keepalive_py.editing.services import add_service, remove_service
+from keepalive_py.editing.session import Session
+from keepalive_py.editing.values import Value
 from keepalive_py.library.configuration import Configuration, FilePath, configuration_of, options_for
 
 __all__ = ["Editor"]

@@ -11,7 +11,7 @@ from typing import Any, Literal, cast
 from keepalive_py.config.blocks.vrrp import instance as model
 from keepalive_py.config.blocks.vrrp.common import StateKeywords
 from keepalive_py.config.model import Config
-from keepalive_py.config.vrrp_trackers import _listed_trackers
+from keepalive_py.config.vrrp_trackers import listed_trackers
 from keepalive_py.library.blocks import Check, Locator, common_fields, describe_checks
 
 __all__ = [
@@ -159,5 +159,5 @@ def _addresses(instance: model.VrrpInstance) -> Iterator[VirtualAddress]:
 
 
 def _trackers(block: StateKeywords, config: Config) -> Iterator[Tracker]:
-    for kind, name, weight, reverse in _listed_trackers(block, config):
+    for kind, name, weight, reverse in listed_trackers(block, config):
         yield Tracker(kind=cast(TrackerKind, kind), name=name, weight=weight, reverse=reverse)

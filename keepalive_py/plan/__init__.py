@@ -11,6 +11,7 @@
 | `order` | the order of servers, for the hashing schedulers |
 | `schedule` | schedulers as lookup tables |
 | `names` | the `name` of a virtual server by its address |
+| `selection` | the virtual and real servers that an operator's text names |
 
 The daemon calls `desired` with the configuration and the pool of every virtual server (see `health`). It
 passes the result to `diff`, together with the present table. That table is either read from the dataplane, or

@@ -21,8 +21,8 @@ from keepalive_py.checkers.web.http import HttpCheckConfig
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import Config, RealServer
-from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.net import Address, Endpoint
+from keepalive_py.plan.selection import parse_name
 from keepalive_py.pools.members import pools_of
 from keepalive_py.testing.application import Application, ApplicationServer, is_application, start_application
 from keepalive_py.testing.dialogues import DIALOGUES, Answer

@@ -27,7 +27,7 @@ LAYERS = {
     },
     "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "observer", "snmp", "dbus"},
     "daemon": {"daemon"},
-    "programs": {"cli", "testing", "lab", "library", "pytest_plugin", "__main__"},
+    "programs": {"editing", "cli", "testing", "lab", "library", "pytest_plugin", "__main__"},
 }  # fmt: skip
 LAYER_OF = {name: layer for layer, names in LAYERS.items() for name in names}
 PURE = LAYERS["pure"] - {"__init__", "errors"}  # they read the version, and the texts of errno
@@ -97,6 +97,18 @@ def test_no_package_imports_a_higher_layer_or_another_feature_and_there_is_no_cy
             assert not {here, target} <= LAYERS["features"], f"{path} imports {target}"
             graph.setdefault(here, set()).add(target)
     graphlib.TopologicalSorter(graph).prepare()  # raises CycleError
+
+
+@pytest.mark.parametrize("package", ["editing", "library", "cli/commands/config"])
+def test_tools_for_files_do_not_rest_on_the_daemons_status(package):
+    for path in (PACKAGE / package).rglob("*.py"):
+        modules = [f"{module}.{name}" for module, names in imports(path) for name in names or [""]]
+        assert not [module for module in modules if module.startswith("keepalive_py.daemon.status")], path
+        assert package != "editing" or not {"cli", "library"} & imported_packages(path), path
+
+
+def test_the_library_edits_without_the_commands():
+    assert "cli" not in imported_packages(PACKAGE / "library/editor.py")
 
 
 def is_pure(path):

@@ -17,11 +17,11 @@ from keepalive_py.cli.commands.doctor_selection import require_valid, select, so
 from keepalive_py.config.blocks.toa import Toa, ToaModule
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.reload.loading import read
-from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.diagnosis.report import Report
 from keepalive_py.diagnosis.services import Server, services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.plan.selection import parse_name
 from keepalive_py.pools.members import fill_pools
 
 if TYPE_CHECKING:

@@ -12,11 +12,11 @@ from typing import Any
 
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.status.selection import is_service, parse_name
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.services import services_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Endpoint
+from keepalive_py.plan.selection import is_service, parse_name
 from keepalive_py.system.options import DEFAULT_CONFIG
 
 

@@ -22,8 +22,8 @@ from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands.session_services import ranges_of
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.blocks.dpvs import CONTROL_SOCKET
-from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.errors import FeatureMissing, KeepaliveError
+from keepalive_py.plan.selection import parse_name
 from keepalive_py.sessions.log import lines
 from keepalive_py.sessions.log.endings import Ended, Ending
 from keepalive_py.sessions.log.follower import Batch, Follower

@@ -8,9 +8,9 @@ from ipaddress import ip_address
 from typing import Any
 
 from keepalive_py.cli.client import Client
-from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Protocol
+from keepalive_py.plan.selection import parse_name
 from keepalive_py.sessions.model import ServiceRange
 
 

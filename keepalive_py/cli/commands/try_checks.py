@@ -21,12 +21,12 @@ from keepalive_py.cli.terminal import format_milliseconds
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.status.selection import is_server, is_service, parse_name
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
 from keepalive_py.notify.launcher import ScriptCredentials
+from keepalive_py.plan.selection import is_server, is_service, parse_name
 from keepalive_py.pools.members import Member, fill_pools
 from keepalive_py.probing import Engine
 from keepalive_py.python_checks.workers import Workers

@@ -19,7 +19,6 @@ from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
 from keepalive_py.daemon.balancer.reload_changes import BATCH_SIZE
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.running_config import RunningConfig
-from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.decision import Decision, decide
 from keepalive_py.health.override import Override
@@ -27,6 +26,7 @@ from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import desired, removes_idle_servers, sharing, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, allocate
+from keepalive_py.plan.selection import parse_name
 from keepalive_py.plan.table import ServiceKey, Table
 
 __all__ = ["DesiredTable"]

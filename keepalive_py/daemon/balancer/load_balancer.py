@@ -48,7 +48,6 @@ from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.running_config import RunningConfig
-from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.dataplane.table_task import TableTask
@@ -69,6 +68,7 @@ from keepalive_py.health.verdict import Reason, Verdict
 from keepalive_py.net import IPVS, Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.names import names_by_spelling
+from keepalive_py.plan.selection import Selector
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing import Engine
 from keepalive_py.probing.tls import forget_contexts

@@ -21,10 +21,10 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.overrides.cluster_drains import drain_name
 from keepalive_py.daemon.overrides.remaining import Remaining, count_remaining, read_counters
 from keepalive_py.daemon.overrides.targets import ALL_SERVICES, Targets, matches_server
-from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.snapshot import SnapshotContext, server_counters, slots_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.override import Action, Key, Override, Overrides
+from keepalive_py.plan.selection import Selector
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["OverrideListing"]

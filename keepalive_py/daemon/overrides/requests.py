@@ -34,7 +34,6 @@ from keepalive_py.daemon.overrides.listing import OverrideListing
 from keepalive_py.daemon.overrides.outcome import idle_servers, is_in_table, remaining_overrides
 from keepalive_py.daemon.overrides.refusals import abbreviate, no_such_reason, too_many_overrides
 from keepalive_py.daemon.overrides.targets import Targets
-from keepalive_py.daemon.status.selection import Selector, parse_name
 from keepalive_py.daemon.status.snapshot import SnapshotContext
 from keepalive_py.dataplane.change_limits import broken_promise, impossible_override
 from keepalive_py.health.actors import exceeds_limit, reason_to_end
@@ -43,6 +42,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Key, Override, Overrides, permitted_weight, with_override
 from keepalive_py.health.service_state import ServiceState, Tier
 from keepalive_py.net import Endpoint
+from keepalive_py.plan.selection import Selector, parse_name
 
 __all__ = ["OverrideRequests", "target_of"]
 

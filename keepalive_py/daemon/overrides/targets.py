@@ -21,10 +21,10 @@ from typing import Final
 
 from keepalive_py.control.http.errors import ApiError, not_found
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.status.selection import Selector, is_server, parse_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Key
 from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.plan.selection import Selector, is_server, parse_name
 
 __all__ = ["ALL_SERVICES", "Targets", "matches_server"]
 

@@ -2,7 +2,7 @@
 
 Commands that test or edit a configuration before it is installed read a checkout, such as a Git work tree.
 `CheckoutFiles` redirects their paths: /etc/keepalived/web.conf becomes CHECKOUT/web.conf. `loading` and
-`cli.editing.session` then pass the result, a `Loaded`, to `adapt_to_checkout`.
+`editing.session` then pass the result, a `Loaded`, to `adapt_to_checkout`.
 """
 
 from __future__ import annotations

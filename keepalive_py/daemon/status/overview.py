@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.snapshot import (
     Json,
     SnapshotContext,
@@ -29,6 +28,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.plan.desired import Slot
+from keepalive_py.plan.selection import Selector
 
 
 def overview_rows(context: SnapshotContext, selector: Selector) -> Iterator[Json]:

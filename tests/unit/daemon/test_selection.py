@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from daemon_rig import config_of
 
-from keepalive_py.daemon.status.selection import is_server, is_service
 from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.plan.selection import is_server, is_service
 
 TEXT = """
 virtual_server_group web {

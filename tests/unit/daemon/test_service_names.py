@@ -13,11 +13,11 @@ from keepalive_py.cli.commands.daemon.describe import service_address
 from keepalive_py.cli.ctl import main
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.control.reloads import ReloadRequest
-from keepalive_py.daemon.status.selection import is_service
 from keepalive_py.daemon.status.snapshot import location
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import parse_address
 from keepalive_py.plan.desired import slots
+from keepalive_py.plan.selection import is_service
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 

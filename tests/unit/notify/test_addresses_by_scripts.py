@@ -8,7 +8,7 @@ import pytest
 
 from keepalive_py.cli.config_test import report
 from keepalive_py.cli.options import parse
-from keepalive_py.cli.reading import load_with_tokens
+from keepalive_py.editing.reading import load_with_tokens
 from keepalive_py.health.messages import event_messages
 
 SERVICE = """virtual_server 10.0.0.1 80 {

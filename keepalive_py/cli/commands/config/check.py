@@ -17,10 +17,7 @@ from typing import Final
 from keepalive_py import __version__
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.input_files import register_stdin
-from keepalive_py.cli.nodes import merged, pair_nodes, read_nodes, select_nodes
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.reading import with_checkout
-from keepalive_py.cli.reports import Change, changes_between, errors_of
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.tools.render import as_json
@@ -28,6 +25,9 @@ from keepalive_py.config.tools.review_formats import checkstyle, github, sarif
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.nodes import merged, pair_nodes, read_nodes, select_nodes
+from keepalive_py.editing.reading import with_checkout
+from keepalive_py.editing.reports import Change, changes_between, errors_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.rendered import find_template
 
@@ -68,7 +68,7 @@ def options_of(arguments: argparse.Namespace, file: str) -> Options:
     """Return the daemon's options with which a command reads `file`.
 
     Several commands use this, and not all have every argument. If a command has --installed-includes and it
-    is not given, the file's directory stands for /etc/keepalived (see `cli.reading`).
+    is not given, the file's directory stands for /etc/keepalived (see `editing.reading`).
     """
     register_stdin(file)  # caches standard input or a pipe, which can be read only once
     template, values = (getattr(arguments, name, None) for name in ("template", "values"))

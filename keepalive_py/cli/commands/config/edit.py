@@ -1,6 +1,6 @@
 """`keepalive-ctl config add-server`, `remove-server`, `add-service`, `remove-service`, `add`, `set`, `unset`.
 
-This file has only the arguments and the output. The edits are made by the package `cli.editing`. The side
+This file has only the arguments and the output. The edits are made by the package `editing`. The side
 file is a second configuration file, for the keywords that keepalived does not know.
 
 With `@ID` conditions, each node of a cluster reads the same files differently. A `Node` is the files as one
@@ -19,19 +19,19 @@ from typing import Any, NoReturn
 
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, without_gc
 from keepalive_py.cli.commands.config.check import checkout_argument, exit_statuses, options_of
-from keepalive_py.cli.editing.additions import add
-from keepalive_py.cli.editing.errors import EditError
-from keepalive_py.cli.editing.findings import finding_of
-from keepalive_py.cli.editing.keywords import Settings, unset_keyword
-from keepalive_py.cli.editing.lock import EditLock
-from keepalive_py.cli.editing.servers import add_server_for_all_nodes, remove_server, set_keyword_or_servers
-from keepalive_py.cli.editing.services import add_service, remove_service
-from keepalive_py.cli.editing.session import Node, Session
-from keepalive_py.cli.editing.values import Arguments
 from keepalive_py.cli.input_files import is_pipe
 from keepalive_py.cli.output import write_document
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.daemon.options import DEFAULT_CONFIG
+from keepalive_py.editing.additions import add
+from keepalive_py.editing.errors import EditError
+from keepalive_py.editing.findings import finding_of
+from keepalive_py.editing.keywords import Settings, unset_keyword
+from keepalive_py.editing.lock import EditLock
+from keepalive_py.editing.servers import add_server_for_all_nodes, remove_server, set_keyword_or_servers
+from keepalive_py.editing.services import add_service, remove_service
+from keepalive_py.editing.session import Node, Session
+from keepalive_py.editing.values import Arguments
 from keepalive_py.sources.rendered import SUFFIXES
 
 SERVER_HELP = "real server: ADDRESS or ADDRESS:PORT"

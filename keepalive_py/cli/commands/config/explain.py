@@ -16,7 +16,6 @@ from keepalive_py.aliases import fields as aliases
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command, json_argument, no_arguments, print_json
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
-from keepalive_py.cli.nodes import skipped_nodes
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Span
@@ -29,7 +28,8 @@ from keepalive_py.config.tools.json_schema import as_plain, schema
 from keepalive_py.config.tools.provenance import Setting, explained
 from keepalive_py.config.tools.reference import row
 from keepalive_py.daemon.reload.loading import read, read_with_places
-from keepalive_py.daemon.status.selection import is_service
+from keepalive_py.editing.nodes import skipped_nodes
+from keepalive_py.plan.selection import is_service
 
 # How the titles of blocks that define real servers begin.
 SERVER_TITLES = ("real_server ", "backup_real_server ", "dns_pool ")

@@ -13,13 +13,13 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import checkout_argument, options_of, reading_arguments
 from keepalive_py.cli.input_files import read_input
-from keepalive_py.cli.nodes import skipped_nodes
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.build import language
 from keepalive_py.config.tools.fmt import format_text
 from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
+from keepalive_py.editing.nodes import skipped_nodes
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.text import encode_text
 

@@ -22,9 +22,7 @@ from keepalive_py.cli.commands.config.check import (
     options_of,
 )
 from keepalive_py.cli.input_files import read_input
-from keepalive_py.cli.nodes import read_node, select_nodes
 from keepalive_py.cli.output import print_diagnostics, write_document
-from keepalive_py.cli.reports import errors_of, warnings_of
 from keepalive_py.config.keywords.forwarding import Tunnel, TunnelChecksum, TunnelType
 from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -33,6 +31,8 @@ from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, text_of
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import choose, in_use
+from keepalive_py.editing.nodes import read_node, select_nodes
+from keepalive_py.editing.reports import errors_of, warnings_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Family
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, Table

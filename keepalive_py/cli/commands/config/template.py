@@ -9,12 +9,12 @@ import sys
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import checkout_argument
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
-from keepalive_py.cli.nodes import read_node
 from keepalive_py.cli.output import print_diagnostics, write_document
-from keepalive_py.cli.reading import with_checkout
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.rendering import render_limited
+from keepalive_py.editing.nodes import read_node
+from keepalive_py.editing.reading import with_checkout
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.rendered import find_template, refuse_empty_value
 

@@ -12,10 +12,10 @@ import pytest
 from lab import edits, needs
 
 from keepalive_py.cli import ctl
-from keepalive_py.cli.editing import storage
-from keepalive_py.cli.editing.servers import remove_server
-from keepalive_py.cli.editing.session import Session
 from keepalive_py.daemon.options import Options
+from keepalive_py.editing import storage
+from keepalive_py.editing.servers import remove_server
+from keepalive_py.editing.session import Session
 from keepalive_py.library import ConfigError, EditError, Editor, FilesChanged, load
 
 MAIN, SIDE = Path("keepalived.conf"), Path("keepalive_py.conf")

@@ -16,8 +16,6 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
-from keepalive_py.cli.nodes import Reading
-from keepalive_py.cli.reports import warnings_of
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics
@@ -26,6 +24,8 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.config.tools.lint import lint_across_services, lint_service
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.nodes import Reading
+from keepalive_py.editing.reports import warnings_of
 from keepalive_py.net import Address
 
 __all__ = [

@@ -15,12 +15,12 @@ from bisect import bisect_left, bisect_right
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from keepalive_py.cli.editing.document import Document, Splice
-from keepalive_py.cli.editing.outline import Entry, outline
 from keepalive_py.config.language.diagnostics import Origin, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
+from keepalive_py.editing.document import Document, Splice
+from keepalive_py.editing.outline import Entry, outline
 
 __all__ = ["NeedsRereading", "Refreshed", "refresh"]
 

@@ -26,11 +26,6 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.server_index import SERVER_KEYWORDS, ServerIndex, value_of
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.build import language
@@ -38,10 +33,15 @@ from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
-from keepalive_py.daemon.status.selection import is_server, is_service, parse_name
 from keepalive_py.dataclasses import dataclass, field, replace
+from keepalive_py.editing.document import NewLine, Splice, nested
+from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.server_index import SERVER_KEYWORDS, ServerIndex, value_of
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.selection import is_server, is_service, parse_name
 
 METHOD_KEYWORDS: Final = ("lb_kind", "lvs_method")
 

@@ -11,9 +11,9 @@ import os
 import time
 from typing import Final
 
-from keepalive_py.cli.editing.errors import EditError
-from keepalive_py.cli.editing.storage import real_path
 from keepalive_py.daemon.options import Options
+from keepalive_py.editing.errors import EditError
+from keepalive_py.editing.storage import real_path
 
 __all__ = ["EditLock"]
 

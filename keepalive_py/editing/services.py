@@ -19,15 +19,17 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from keepalive_py.cli.editing.copies import copy_of
-from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keyword_paths import misspelling_of
-from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_settings, set_in, watch_effect
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.mentions import Renaming
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import (
+from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.virtual_server_group import VirtualServerGroup
+from keepalive_py.editing.copies import copy_of
+from keepalive_py.editing.document import NewLine, Splice, nested
+from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.keyword_paths import misspelling_of
+from keepalive_py.editing.keywords import Settings, overridden_by, require_settings, set_in, watch_effect
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.mentions import Renaming
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.scopes import (
     ServiceBlock,
     all_services,
     endpoint_of,
@@ -36,13 +38,11 @@ from keepalive_py.cli.editing.scopes import (
     refuse_group_member,
     select_services,
 )
-from keepalive_py.cli.editing.servers import name_of, replace_servers, text_of_copy
-from keepalive_py.cli.editing.session import Node
-from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
-from keepalive_py.config.blocks.virtual_server_group import VirtualServerGroup
-from keepalive_py.daemon.status.selection import parse_name
+from keepalive_py.editing.servers import name_of, replace_servers, text_of_copy
+from keepalive_py.editing.session import Node
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Address, Endpoint, Protocol
+from keepalive_py.plan.selection import parse_name
 
 __all__ = ["add_service", "remove_service"]
 

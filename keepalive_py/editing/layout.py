@@ -17,12 +17,6 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Any, Final, TypeVar
 
-from keepalive_py.cli.editing.document import Document, NewLine, Splice
-from keepalive_py.cli.editing.errors import EditError
-from keepalive_py.cli.editing.outline import Entry, outline
-from keepalive_py.cli.editing.refresh import NeedsRereading, Refreshed, refresh
-from keepalive_py.cli.editing.server_index import SERVER_KEYWORDS, ServerIndex
-from keepalive_py.cli.editing.storage import NodeFiles
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.model import Config
@@ -30,6 +24,12 @@ from keepalive_py.config.preprocess.line_reader import LineReader
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Ignored, Lines
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.document import Document, NewLine, Splice
+from keepalive_py.editing.errors import EditError
+from keepalive_py.editing.outline import Entry, outline
+from keepalive_py.editing.refresh import NeedsRereading, Refreshed, refresh
+from keepalive_py.editing.server_index import SERVER_KEYWORDS, ServerIndex
+from keepalive_py.editing.storage import NodeFiles
 
 __all__ = ["Layout"]
 

@@ -22,12 +22,12 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from keepalive_py.cli.editing.document import Splice, spliced
-from keepalive_py.cli.editing.errors import EditError
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.mentions import Renaming
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.server_index import SERVER_KEYWORDS
+from keepalive_py.editing.document import Splice, spliced
+from keepalive_py.editing.errors import EditError
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.mentions import Renaming
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.server_index import SERVER_KEYWORDS
 
 __all__ = ["copy_of"]
 

@@ -13,14 +13,14 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.editing.document import NewLine, nested
-from keepalive_py.cli.editing.layout import DEFINITION, Layout
-from keepalive_py.cli.editing.mentions import Renaming
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import ServiceBlock, endpoint_of
-from keepalive_py.cli.editing.values import is_writable
 from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS
 from keepalive_py.config.redact import has_secret
+from keepalive_py.editing.document import NewLine, nested
+from keepalive_py.editing.layout import DEFINITION, Layout
+from keepalive_py.editing.mentions import Renaming
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.scopes import ServiceBlock, endpoint_of
+from keepalive_py.editing.values import is_writable
 from keepalive_py.net import Address, Endpoint
 
 __all__ = ["KINDS", "Checks", "Pool", "check_kinds", "lines_about_another_host"]

@@ -2,6 +2,7 @@
 
 | file | contents |
 |---|---|
+| `reading`, `nodes`, `reports` | read the files for each node, compare them, and lint them |
 | `outline` | the lines that the parser would read, as a tree with their positions |
 | `document` | the text of a file: where a line goes, and what a removal takes with it |
 | `layout` | the outlines of one node, and which of their lines may be changed |

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.schema.declarations import UNSET, BadValue, Kind
+from keepalive_py.editing.outline import Entry
 from keepalive_py.net import Address, Endpoint
 
 __all__ = ["SERVER_KEYWORDS", "ServerIndex", "value_of"]

@@ -20,16 +20,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.editing.document import Splice, spliced
-from keepalive_py.cli.editing.errors import EditError, NodesDisagree, UnknownTarget
-from keepalive_py.cli.editing.findings import new_findings, of_links, of_text_only, of_unread_parts
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.lock import EditLock
-from keepalive_py.cli.editing.preview import unified_diff
-from keepalive_py.cli.editing.refresh import NeedsRereading
-from keepalive_py.cli.editing.storage import Content, NodeFiles, Storage
-from keepalive_py.cli.nodes import Reading, describe_nodes, merged, select_nodes
-from keepalive_py.cli.reports import Change, changes_between, errors_of
 from keepalive_py.config import build
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
@@ -37,6 +27,16 @@ from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.checkout import adapt_to_checkout
 from keepalive_py.daemon.reload.loading import SECURITY, apply_options_and_vet, map_to_template, node_of
+from keepalive_py.editing.document import Splice, spliced
+from keepalive_py.editing.errors import EditError, NodesDisagree, UnknownTarget
+from keepalive_py.editing.findings import new_findings, of_links, of_text_only, of_unread_parts
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.lock import EditLock
+from keepalive_py.editing.nodes import Reading, describe_nodes, merged, select_nodes
+from keepalive_py.editing.preview import unified_diff
+from keepalive_py.editing.refresh import NeedsRereading
+from keepalive_py.editing.reports import Change, changes_between, errors_of
+from keepalive_py.editing.storage import Content, NodeFiles, Storage
 from keepalive_py.errors import ConfigError
 from keepalive_py.sources.checkout import CheckoutFiles, is_installed
 from keepalive_py.text import decode_text, encode_text

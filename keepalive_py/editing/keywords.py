@@ -27,11 +27,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import count
 from typing import Final
 
-from keepalive_py.cli.editing import lists
-from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.effects import ambiguity, lines_that_remain, lines_with_precedence
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keyword_paths import (
+from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.language.suggestions import OBSOLETE
+from keepalive_py.config.schema.declarations import Keyword
+from keepalive_py.config.schema.registry import Grammar
+from keepalive_py.config.schema.value_types import Block, Ignored, Lines
+from keepalive_py.editing import lists
+from keepalive_py.editing.document import NewLine, Splice, nested
+from keepalive_py.editing.effects import ambiguity, lines_that_remain, lines_with_precedence
+from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.keyword_paths import (
     Ambiguous,
     declarations,
     descend,
@@ -39,17 +44,12 @@ from keepalive_py.cli.editing.keyword_paths import (
     refuse_creating_named_block,
     refuse_misspelt_name,
 )
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.placement import extension_error, insert
-from keepalive_py.cli.editing.scopes import Scope, declaration, select_scopes
-from keepalive_py.cli.editing.session import Node
-from keepalive_py.cli.editing.values import Arguments, Request, is_default, is_off, lines_for
-from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.language.suggestions import OBSOLETE
-from keepalive_py.config.schema.declarations import Keyword
-from keepalive_py.config.schema.registry import Grammar
-from keepalive_py.config.schema.value_types import Block, Ignored, Lines
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.placement import extension_error, insert
+from keepalive_py.editing.scopes import Scope, declaration, select_scopes
+from keepalive_py.editing.session import Node
+from keepalive_py.editing.values import Arguments, Request, is_default, is_off, lines_for
 
 __all__ = [
     "Settings",

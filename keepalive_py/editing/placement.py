@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from itertools import takewhile
 from typing import Final
 
-from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.errors import EditError
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import Scope
 from keepalive_py.config.schema.declarations import Keyword
+from keepalive_py.editing.document import NewLine, Splice, nested
+from keepalive_py.editing.errors import EditError
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.scopes import Scope
 
 __all__ = ["extension_error", "insert"]
 

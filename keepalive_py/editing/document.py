@@ -15,9 +15,9 @@ from functools import cached_property
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.editing.outline import Entry
 
 __all__ = ["Document", "NewLine", "Splice", "nested", "spliced"]
 

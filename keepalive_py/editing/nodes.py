@@ -15,7 +15,6 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final, Protocol, TypeVar
 
-from keepalive_py.cli.reading import with_tokens
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
 from keepalive_py.daemon.options import Options
@@ -28,6 +27,7 @@ from keepalive_py.daemon.reload.loading import (
     unread_side_file,
 )
 from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.editing.reading import with_tokens
 from keepalive_py.sources.files import exposure
 from keepalive_py.sources.rendered import Rendered
 

@@ -23,11 +23,13 @@ import contextlib
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from keepalive_py.cli.editing.copies import copy_of
-from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.errors import EditError, NodesDisagree, UnknownTarget
-from keepalive_py.cli.editing.findings import note, warning
-from keepalive_py.cli.editing.keywords import (
+from keepalive_py.config.blocks.real_server import ServerHead
+from keepalive_py.config.language.diagnostics import Diagnostic, Span
+from keepalive_py.editing.copies import copy_of
+from keepalive_py.editing.document import NewLine, Splice, nested
+from keepalive_py.editing.errors import EditError, NodesDisagree, UnknownTarget
+from keepalive_py.editing.findings import note, warning
+from keepalive_py.editing.keywords import (
     Settings,
     overridden_by,
     require_settings,
@@ -35,11 +37,11 @@ from keepalive_py.cli.editing.keywords import (
     set_keyword,
     watch_effect,
 )
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.mentions import Renaming
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.pools import KINDS, Checks, Pool, check_kinds, lines_about_another_host
-from keepalive_py.cli.editing.scopes import (
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.mentions import Renaming
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.pools import KINDS, Checks, Pool, check_kinds, lines_about_another_host
+from keepalive_py.editing.scopes import (
     ServerBlock,
     ServiceBlock,
     all_services,
@@ -48,14 +50,12 @@ from keepalive_py.cli.editing.scopes import (
     select_services,
     servers_in,
 )
-from keepalive_py.cli.editing.server_index import value_of
-from keepalive_py.cli.editing.session import Node, Session
-from keepalive_py.cli.editing.values import Arguments, Request
-from keepalive_py.config.blocks.real_server import ServerHead
-from keepalive_py.config.language.diagnostics import Diagnostic, Span
-from keepalive_py.daemon.status.selection import parse_name
+from keepalive_py.editing.server_index import value_of
+from keepalive_py.editing.session import Node, Session
+from keepalive_py.editing.values import Arguments, Request
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
+from keepalive_py.plan.selection import parse_name
 
 __all__ = [
     "add_server",

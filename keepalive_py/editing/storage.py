@@ -14,7 +14,6 @@ import signal
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
-from keepalive_py.cli.editing.errors import EditError, FilesChanged
 from keepalive_py.config.build import SIDE_FILE
 from keepalive_py.config.language.characters import wide_encoding
 from keepalive_py.config.language.diagnostics import Span
@@ -22,6 +21,7 @@ from keepalive_py.config.language.source import SourceProblem, directory_of, joi
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import main_of, node_of, source_of
+from keepalive_py.editing.errors import EditError, FilesChanged
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import Rendered

@@ -8,8 +8,8 @@ from lab import edits
 from lab.edits_values import settings_of
 
 from keepalive_py.cli import ctl
-from keepalive_py.cli.editing.scopes import top_grammar
 from keepalive_py.config.schema.value_types import Block, Lines
+from keepalive_py.editing.scopes import top_grammar
 from keepalive_py.library import EditError, Editor, load
 
 MAIN, SIDE = Path("keepalived.conf"), Path("keepalive_py.conf")

@@ -10,22 +10,22 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from keepalive_py.cli.editing import lists
-from keepalive_py.cli.editing.copies import copy_of
-from keepalive_py.cli.editing.document import NewLine, nested
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.findings import note, warning
-from keepalive_py.cli.editing.keyword_paths import declarations, descend, find_entries, takes_name
-from keepalive_py.cli.editing.keywords import Settings, set_in, unset_keyword, watch_effect
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.mentions import Renaming
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.placement import insert
-from keepalive_py.cli.editing.scopes import Scope, select_scopes
-from keepalive_py.cli.editing.session import Node
-from keepalive_py.cli.editing.values import Request
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.schema.value_types import Block
+from keepalive_py.editing import lists
+from keepalive_py.editing.copies import copy_of
+from keepalive_py.editing.document import NewLine, nested
+from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.findings import note, warning
+from keepalive_py.editing.keyword_paths import declarations, descend, find_entries, takes_name
+from keepalive_py.editing.keywords import Settings, set_in, unset_keyword, watch_effect
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.mentions import Renaming
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.placement import insert
+from keepalive_py.editing.scopes import Scope, select_scopes
+from keepalive_py.editing.session import Node
+from keepalive_py.editing.values import Request
 
 __all__ = ["add"]
 

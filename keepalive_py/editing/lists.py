@@ -17,22 +17,6 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from keepalive_py.cli.editing.document import NewLine, Splice, nested
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keyword_paths import (
-    declarations,
-    descend,
-    find_entries,
-    misspelling_of,
-    refuse_misspelt_name,
-    takes_name,
-)
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.placement import insert
-from keepalive_py.cli.editing.scopes import Scope
-from keepalive_py.cli.editing.server_index import value_of
-from keepalive_py.cli.editing.values import Arguments, Request, entry_lines, is_writable, lines_for
 from keepalive_py.config.blocks.virtual_server_group import GroupMember
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.interfaces import LinkDelay
@@ -46,6 +30,22 @@ from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Lines, words_of
 from keepalive_py.config.tools.plain_values import line_of
 from keepalive_py.dataclasses import replace
+from keepalive_py.editing.document import NewLine, Splice, nested
+from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.keyword_paths import (
+    declarations,
+    descend,
+    find_entries,
+    misspelling_of,
+    refuse_misspelt_name,
+    takes_name,
+)
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.placement import insert
+from keepalive_py.editing.scopes import Scope
+from keepalive_py.editing.server_index import value_of
+from keepalive_py.editing.values import Arguments, Request, entry_lines, is_writable, lines_for
 from keepalive_py.net import AddressRange
 
 __all__ = [

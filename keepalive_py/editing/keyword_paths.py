@@ -20,14 +20,14 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import Scope, declaration
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Lines
+from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.scopes import Scope, declaration
 
 # Blocks that cannot be steps of a path, because they have their own options and commands. Each has its
 # remedy.

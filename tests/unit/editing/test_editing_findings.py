@@ -12,8 +12,8 @@ import pytest
 from lab import edits
 
 from keepalive_py.cli import ctl
-from keepalive_py.cli.editing import layout, lock, storage
-from keepalive_py.cli.editing.preview import unified_diff
+from keepalive_py.editing import layout, lock, storage
+from keepalive_py.editing.preview import unified_diff
 from keepalive_py.library import EditError, Editor, load
 
 MAIN, SIDE = Path("keepalived.conf"), Path("keepalive_py.conf")

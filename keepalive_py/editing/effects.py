@@ -14,13 +14,6 @@ import contextlib
 from collections.abc import Iterator
 from typing import Final
 
-from keepalive_py.cli.editing.errors import EditError
-from keepalive_py.cli.editing.findings import note, warning
-from keepalive_py.cli.editing.keyword_paths import declarations, descend, find_entries
-from keepalive_py.cli.editing.layout import Layout
-from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import Scope, select_scopes, top_grammar
-from keepalive_py.cli.editing.server_index import value_of
 from keepalive_py.config.blocks.vrrp.common import DEFINITIONS
 from keepalive_py.config.keywords.clients import NAMES as CLIENT_KEYWORDS
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -28,6 +21,13 @@ from keepalive_py.config.model import NetworkCheckConfig, RealServer
 from keepalive_py.config.schema.declarations import Keyword, keywords_of
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block
+from keepalive_py.editing.errors import EditError
+from keepalive_py.editing.findings import note, warning
+from keepalive_py.editing.keyword_paths import declarations, descend, find_entries
+from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.scopes import Scope, select_scopes, top_grammar
+from keepalive_py.editing.server_index import value_of
 
 __all__ = ["ambiguity", "lines_that_remain", "lines_with_precedence"]
 

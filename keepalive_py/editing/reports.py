@@ -14,13 +14,13 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from keepalive_py import dataclasses
-from keepalive_py.cli.nodes import OTHER_NODES, Reading, describe_nodes, merged
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools import diff
 from keepalive_py.config.tools.lint import lint
+from keepalive_py.editing.nodes import OTHER_NODES, Reading, describe_nodes, merged
 
 __all__ = ["Change", "changes_between", "errors_of", "warnings_of"]
 

@@ -14,7 +14,6 @@ import re
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
-from keepalive_py.cli.editing.errors import EditError
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.quoting import regex_words, shell_words
 from keepalive_py.config.language.source import Documents
@@ -35,6 +34,7 @@ from keepalive_py.config.schema.value_types import (
 )
 from keepalive_py.config.secret import HIDDEN
 from keepalive_py.config.tools.plain_values import inner_kind, words_meant
+from keepalive_py.editing.errors import EditError
 
 __all__ = [
     "Arguments",
