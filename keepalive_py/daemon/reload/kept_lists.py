@@ -1,8 +1,13 @@
 """Keeps the last allow list of a service whose files have lost it by accident.
 
 A reload refuses such files, but a start runs them. Without this module, the service would then admit every
-client. Two accidents count: all allow lists of the service are empty, or a file has vanished that defined a
-list or attached it. Removing `waddr_group_name` from a file is no accident.
+client. These accidents count:
+
+- All allow lists of the service are empty.
+- A file has vanished that defined a list or attached it.
+- The file that attached the list lacks a brace, or its block matches no service, as after a changed port.
+
+Removing `waddr_group_name` from a file is no accident.
 
 Only that service is affected, and everything else runs as the files say. Its clients are those that it had
 before, so if the files were right after all, nobody is cut off, and the operator confirms them. The list is
@@ -23,7 +28,7 @@ from keepalive_py.config.language.source import SourceProblem, matching_paths
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.dataclasses import replace
-from keepalive_py.net import AddressRange, parse_address
+from keepalive_py.net import Address, AddressRange, parse_address
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.stored import Json, typed
 
@@ -59,22 +64,32 @@ class KeptLists(NamedTuple):
     lists: Mapping[str, LastList]
     services: Mapping[str, Attachment]
 
-    def lost_in(self, config: Config, capture: ConfigSnapshot) -> KeptLists:
+    def lost_in(
+        self, config: Config, capture: ConfigSnapshot, diagnostics: Sequence[Diagnostic]
+    ) -> KeptLists:
         """Return the part that the configuration has lost by accident. `capture` has its texts."""
+        misread = _misread_files(config, diagnostics) if self.services else {}
         blocks = _blocks_by_service(config) if self.services else {}
         lost = {}
         for service, last in self.services.items():
-            if service in blocks and (cause := self._accident(last, blocks[service], config, capture)):
+            if service in blocks and (
+                cause := self._accident(last, blocks[service], config, capture, misread)
+            ):
                 lost[service] = Attachment(last.names, _attaching_files(blocks[service]) or last.files, cause)
         return KeptLists({name: self.lists[name] for last in lost.values() for name in last.names}, lost)
 
     def _accident(
-        self, last: Attachment, blocks: list[VirtualServer], config: Config, capture: ConfigSnapshot
+        self,
+        last: Attachment,
+        blocks: list[VirtualServer],
+        config: Config,
+        capture: ConfigSnapshot,
+        misread: Mapping[str, str],
     ) -> str:
         """Return what has taken the lists from the service with these blocks, or ""."""
         names = _list_names(blocks)
         if not names:
-            return _vanished(last.files, capture)
+            return _vanished(last.files, capture) or next(filter(None, map(misread.get, last.files)), "")
         lists = [config.allow_lists.get(name) for name in names]
         if all(each is not None and set(each.entries) <= {UNREAD} for each in lists):
             return f"allow_address_group {', '.join(names)} is empty"
@@ -136,18 +151,25 @@ NO_LISTS: Final = KeptLists({}, {})
 def last_lists(old: Config, old_capture: ConfigSnapshot, kept: KeptLists, new: Config) -> KeptLists:
     """Return the allow lists that the services of `new` had in `old`, where `kept` was in force.
 
-    A new service counts as having had the lists that it names, so that a changed port does not open it.
+    A new service counts as having had the lists that it names, or those of a removed service with which it
+    shares a real server, so that a changed port does not open it.
     """
     if not old.allow_lists and not any(vs.allow_list for vs in old.virtual_servers):
         return NO_LISTS
     lists = dict(kept.lists)
     services = {}
     old_blocks = _blocks_by_service(old)
-    for service, blocks in _blocks_by_service(new).items():
-        if service in kept.services:
-            services[service] = kept.services[service]
+    new_blocks = _blocks_by_service(new)
+    predecessors = _removed_services_by_server(old_blocks, new)
+    for service, blocks in new_blocks.items():
+        former = service
+        if service not in old_blocks and not _list_names(blocks):
+            addresses = (rs.endpoint.address for vs in blocks for rs in vs.real_servers)
+            former = next(filter(None, map(predecessors.get, addresses)), service)
+        if former in kept.services:
+            services[service] = kept.services[former]
             continue
-        before = old_blocks.get(service, [])
+        before = old_blocks.get(former, [])
         names = _list_names(before) or [name for name in _list_names(blocks) if name in old.allow_lists]
         kept_names = []
         for name in names:
@@ -162,6 +184,34 @@ def last_lists(old: Config, old_capture: ConfigSnapshot, kept: KeptLists, new: C
             files = tuple(path for path in _attaching_files(before) if path in old_capture.texts)
             services[service] = Attachment(tuple(kept_names), files)
     return KeptLists(lists, services)
+
+
+def _removed_services_by_server(
+    old_blocks: Mapping[str, list[VirtualServer]], new: Config
+) -> dict[Address, str]:
+    """Return the services with an allow list that are gone, apart from a block of the side file."""
+    unmatched = {block.where for block in new.unmatched_blocks if not block.has_main_keywords}
+    staying = {service_name(vs) for vs in new.virtual_servers if vs.where not in unmatched}
+    return {
+        rs.endpoint.address: service
+        for service, blocks in old_blocks.items()
+        if service not in staying and _list_names(blocks)
+        for vs in blocks
+        for rs in vs.real_servers
+    }
+
+
+def _misread_files(config: Config, diagnostics: Iterable[Diagnostic]) -> dict[str, str]:
+    """Return the files in which a `waddr_group_name` may have no effect, each with the cause."""
+    causes = {
+        block.where.file: f"{block.title} in {block.where.file} matches no service"
+        for block in config.unmatched_blocks
+        if block.where is not None and block.has_access_list and not block.has_main_keywords
+    }
+    for diagnostic in diagnostics:
+        if diagnostic.code == "missing-brace" and diagnostic.subject is not None:
+            causes[diagnostic.subject.file] = f"{diagnostic.subject.file} lacks a brace"
+    return causes
 
 
 def _add(lists: dict[str, LastList], name: str, last: LastList) -> str:

@@ -173,13 +173,13 @@ class LoadedConfig:
         if self.config is None or before.config is None:
             return NO_LISTS
         last = last_lists(before.config, before.capture, before.kept_lists, self.config)
-        return last.lost_in(self.config, self.capture)
+        return last.lost_in(self.config, self.capture, self.diagnostics)
 
     def keeping(self, lists: KeptLists) -> LoadedConfig:
         """Return this configuration with those of the lists that its texts still lack by accident."""
         if self.config is None:
             return self
-        lists = lists.lost_in(self.config, self.capture)
+        lists = lists.lost_in(self.config, self.capture, self.diagnostics)
         if not lists.services:
             return self
         unvetted = self.unvetted

@@ -41,6 +41,9 @@ ACCIDENTS = {
     "an emptied list with a new name": (IN_MAIN, {MAIN: (EMPTY + service(ATTACHED)).replace("office", "b")}),
     "an emptied list with a new port": (IN_MAIN, {MAIN: EMPTY + service(ATTACHED, port=81)}),
     "a deleted side file": (IN_SIDE, {SIDE: None}),
+    "a deleted side file and a new port": (IN_SIDE, {MAIN: service(port=81), SIDE: None}),
+    "a new port in the main file alone": (IN_SIDE, {MAIN: service(port=81)}),
+    "a list that swallows the next block": (IN_SIDE, {SIDE: LIST.removesuffix("}\n") + EXTENSION}),
     "a blank side file": (IN_SIDE, {SIDE: "\n"}),
     "a deleted file of a pattern": (NESTED, {"acl/a.conf": None}),
     "a deleted file that includes the list": (NESTED, {SIDE: None}),
@@ -56,6 +59,7 @@ ON_PURPOSE = {
         DEFINED_APART,
         {MAIN: "include acl/*.conf\n" + service(), "acl/a.conf": None},
     ),
+    "a new port without the keyword": (IN_MAIN, {MAIN: LIST + service(port=81)}),
     "a comment in place of the side file": (IN_SIDE, {SIDE: "# none\n"}),
     "a removed include": (IN_BLOCK, {MAIN: LIST + service(), "acl/a.conf": None}),
     "a list that was always empty": (
