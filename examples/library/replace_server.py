@@ -9,19 +9,21 @@ from keepalive_py.library import Control, Editor, KeepaliveError
 async def replace(file: str, old: str, new: str, *, confirm: bool) -> None:
     daemon = Control()
     holds = await daemon.holds()
-    if holds and not confirm:  # a reload would also apply what was taken back
-        raise KeepaliveError(f"{holds[0].why}; correct the files, and add --confirm")
+    if holds and not confirm:
+        raise KeepaliveError(f"{holds[0].why}; --confirm would apply what is left of that edit too")
 
-    editor = Editor(file)
-    editor.add_server(new, like=old, settings={"alpha": True})  # no clients until its checks pass
-    editor.save()
+    with Editor(file) as editor:
+        editor.add_server(new, like=old, settings={"alpha": True})  # no clients until its checks pass
     await daemon.reload(confirm=confirm)
     await daemon.wait_healthy(new, timeout=120)
+    if any(server.state in ("drained", "disabled") for server in await daemon.servers(server=new)):
+        raise KeepaliveError(f"an override keeps {new} out: see `keepalive-ctl overrides`")
 
-    async with daemon.drained(old, reason="replaced", wait=300):
-        editor.remove_server(old)
-        editor.save()
-        await daemon.reload()
+    if (await daemon.get("/v1/servers", server=old))["servers"]:  # or an earlier run has removed it
+        async with daemon.drained(old, reason="replaced", wait=300):
+            with Editor(file) as editor:  # a new one, because others may have edited the file meanwhile
+                editor.remove_server(old)
+            await daemon.reload()
     print(f"{new} has replaced {old}")
 
 

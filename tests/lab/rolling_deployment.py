@@ -46,10 +46,15 @@ def check_no_request_is_lost(chain: Chain, python: str) -> None:
             wait_for_requests("during the drain")
             assert ask(connections["a"])[0] == "a"
             assert example.poll() is None
+            # Somebody else edits the file during the drain.
+            chain.daemon.config.write_text(chain.daemon.config.read_text() + "# another edit\n")
             connections["a"].close()
             assert example.communicate(timeout=WITHIN)[0] == f"{NEW} has replaced {OLD}\n"
         finally:
             example.kill()
+        with start(chain, python) as repeated:
+            assert repeated.communicate(timeout=WITHIN)[0] == f"{NEW} has replaced {OLD}\n"
+        assert "# another edit" in chain.daemon.config.read_text()
         chain.stop_server("a")
         wait_for_requests("after the deployment")
     assert all(results)
