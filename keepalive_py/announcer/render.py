@@ -89,6 +89,15 @@ def render(
         for peer in block.peers:
             if peer.local is None:
                 raise ConfigError(f"peer {peer.name} needs a `local` address, which ExaBGP does not choose")
+    if template is None:
+        for peer in filter(needs_interface, block.peers):
+            if switch is None and daemon in ("bird", "frr") and interface_of(block, peer):
+                continue
+            if switch is None or switch.peer == peer.name:
+                raise ConfigError(
+                    f"peer {peer.name} has a link-local address, which can be rendered only for a node with "
+                    "bird or frr, and needs the peer's `uplink`: add that, or use another address"
+                )
     if daemon in WITHOUT_KERNEL_ROUTES and template is None and block.learns_default_route:
         raise ConfigError(
             f"{daemon} puts no routes into the kernel: remove `learn_default_route`, or use bird or frr"
@@ -143,6 +152,7 @@ def _node_values(block: BgpAnnouncer, families: Families, local: LocalRoutes) ->
         "peers": block.peers,
         "internal_peers": internal_peers(block),
         "direct_peers": [peer for peer in internal_peers(block) if is_direct(block, peer)],
+        "interfaces": {peer.name: interface_of(block, peer) for peer in block.peers if needs_interface(peer)},
         "external_peers": [peer for peer in block.peers if peer.remote_as != block.local_as],
         "router_id": router_id(addresses),
         "local_routes": {version: routes for version, routes in by_family(local.all).items() if routes},
@@ -174,6 +184,15 @@ def _switch_values(
         "families": families,
         "peers": nodes,
     }
+
+
+def needs_interface(peer: BgpPeer) -> bool:
+    return peer.address.version == 6 and peer.address.is_link_local
+
+
+def interface_of(block: BgpAnnouncer, peer: BgpPeer) -> str:
+    """Return the interface of a peer's uplink, or ""."""
+    return next((uplink.interface for uplink in block.uplinks if uplink.name == peer.uplink), "")
 
 
 def is_direct(block: BgpAnnouncer, peer: BgpPeer) -> bool:

@@ -210,7 +210,9 @@ class LivePools(Component):
         registered = None
         if cluster_of(written.extensions):
             inputs = loaded.capture.inputs
-            registered = RegisteredServers(inputs.pools if inputs else {})
+            registered = (
+                RegisteredServers(inputs.pools, inputs.texts.values()) if inputs else RegisteredServers({})
+            )
         self._is_replicated = session_replication_of(written.extensions) is not None
         changed = self._memberships.configure(written, registered, self._now(), is_reload=is_reload)
         self._subscribers = {}

@@ -103,6 +103,9 @@ class RealServer:
             self.watch.mark()
         loaded = await asyncio.to_thread(load, self.options)
         log.log_diagnostics(loaded.diagnostics)
+        if self.watch is not None:
+            # If these files are refused, the operator corrects them next, also a newly included one.
+            self.watch.configure((*loaded.watched, *self.ready.watched), loaded.begun)
         if why := validate_reload(self.options, self.ready, loaded).refusal:
             log.info(f"Cannot apply the configuration: {why}; correct that, or restart")
             log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)

@@ -80,7 +80,8 @@ def _nftables(namespace: str | None) -> Dataplane:
 
 def in_use(namespace: str | None = None) -> str:
     """Return the name of the dataplane that has the services of the kernel, for a reader without a daemon."""
-    return NFTABLES if has_table(SERVICES_TABLE, namespace) else IPVS
+    # Without the right to look, IPVS would seem empty or missing. Reading nftables reports the true cause.
+    return NFTABLES if has_table(SERVICES_TABLE, namespace, if_forbidden=True) else IPVS
 
 
 def _dpvs(agent: DpvsAgent | None) -> Dataplane:

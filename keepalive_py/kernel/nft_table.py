@@ -467,10 +467,12 @@ class NamedTable(NfTables):
         return {key: objects.decode_counter(attributes) for key, attributes in self._raw_elements(name)}
 
 
-def has_table(name: str, namespace: str | None = None) -> bool:
-    """Return whether this table exists. The result is False if nf_tables is missing or forbidden."""
+def has_table(name: str, namespace: str | None = None, *, if_forbidden: bool = False) -> bool:
+    """Return whether this table exists: False if nf_tables is missing, and `if_forbidden` without rights."""
     try:
         with contextlib.closing(NamedTable(name, namespace)) as table:
             return table.exists()
-    except (FeatureMissing, KernelError):
+    except FeatureMissing:
         return False
+    except KernelError as error:
+        return if_forbidden and error.errno == errno.EPERM

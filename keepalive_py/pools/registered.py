@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from keepalive_py.config.blocks.real_server import REGISTERED
@@ -19,23 +19,29 @@ from keepalive_py.net import Address, Endpoint, parse_address
 __all__ = ["RegisteredServers"]
 
 POOL_FILE: Final = re.compile(r"(?:^|/)registered/([\w.-]+)\.conf$")
+ADDRESS: Final = re.compile(r"\d+(?:\.\d+){3}|[0-9a-f]*:[0-9a-f]*:[0-9a-f:]+")
 
 
 class RegisteredServers:
     """Sets the `source` of registered servers to their pool.
 
     `template_pools` maps the name of each pool that was passed to the template to its servers as JSON. It is
-    empty if the configuration does not come from a template.
+    empty if the configuration does not come from a template. `template_texts` are that template and its
+    values. A server whose address is written there, and which has registered with another port, is static.
     """
 
-    def __init__(self, template_pools: Mapping[str, str]) -> None:
+    def __init__(self, template_pools: Mapping[str, str], template_texts: Iterable[str] = ()) -> None:
+        written = (
+            {word for text in template_texts for word in ADDRESS.findall(text)} if template_pools else set()
+        )
         self._by_endpoint: dict[Endpoint, str] = {}
         self._by_address: dict[Address, str] = {}  # a template, or DR, may give a server another port
         for pool, text in template_pools.items():
             for server in json.loads(text):
                 address = parse_address(server["address"])
                 self._by_endpoint.setdefault(Endpoint(address, server["port"]), pool)
-                self._by_address.setdefault(address, pool)
+                if str(address) not in written:
+                    self._by_address.setdefault(address, pool)
 
     def mark(self, vs: VirtualServer) -> VirtualServer:
         """Return `vs` with `source` set on its registered servers; the same object if it has none."""

@@ -254,6 +254,15 @@ async def test_a_service_whose_servers_are_all_drained_is_not_well(page: Page, s
     assert page.complaints == []
 
 
+async def test_a_refusal_does_not_suggest_what_the_page_cannot_do(page: Page, show: Show) -> None:
+    await show(config(services=1))
+    for server in (ONE, TWO, THREE):
+        order = json.dumps({"action": "drain", "server": server})
+        request = f"import('/page/api.js').then((api) => api.ask('POST', '/v1/overrides', {order}))"
+        refusal = await page.eval(f"{request}.then(() => '', (error) => error.message)")
+    assert refusal.endswith("use keepalive-ctl with --force")
+
+
 async def test_an_operator_drains_the_node(page: Page, show: Show) -> None:
     seen = await show(config())
     await page.click("#node")

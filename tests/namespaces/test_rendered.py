@@ -161,3 +161,14 @@ def test_bird_may_reach_a_peer_in_its_own_as_over_several_hops(neighbour, is_dir
     text = rendered(f"{HEAD}{FOUR}{uplink}}}\n".replace("65000", "65101"), "bird")
     assert ("    direct;\n" in text) is is_direct
     assert "prepend" not in text
+
+
+@pytest.mark.parametrize("kind", ROUTING_DAEMONS)
+def test_a_link_local_peer_gets_its_interface_or_is_refused(kind, tmp_path):
+    peer = SIX.replace("2001:db8::1", "fe80::1").replace("2001:db8::2", "fe80::2")
+    with pytest.raises(ConfigError, match="link-local"):
+        rendered(f"{HEAD}{peer}}}\n", kind)
+    if kind in ("bird", "frr"):
+        text = rendered(f"{HEAD}{MORE}{peer.replace('bfd off', 'uplink left')}}}\n", kind)
+        assert re.search(r'interface "?bond0', text.partition("fe80::1")[2])
+        check(kind, text, tmp_path)

@@ -72,8 +72,30 @@ def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
     service = Scope("virtual_server", written.of(vs.where))
     name = (service_name(vs),)
     yield from _settings(vs, name, [service])
+    yield from _sorry_server(vs, name, service)
     for rs in vs.real_servers:
         yield from _server(rs, name, service, written)
+
+
+def _sorry_server(vs: VirtualServer, name: tuple[str, ...], service: Scope) -> Iterator[Setting]:
+    sorry = vs.sorry_server
+    if sorry is None:
+        return
+    for keyword, written_as, value in (
+        ("sorry_server", "sorry_endpoint", sorry.endpoint),
+        ("sorry_server_inhibit", "sorry_inhibit", sorry.inhibit),
+        ("sorry_server_lvs_method", "sorry_method", sorry.forwarding),
+    ):
+        line = service.positions.get(written_as)
+        yield Setting(name, keyword, shown(value), "written" if line else "derived", line)
+
+
+def _urls(check: CheckConfig, outer: tuple[str, ...]) -> Iterator[Setting]:
+    """List the settings of each `url`. These keep no positions, so they get that of the check."""
+    for number, url in enumerate(getattr(check, "urls", ()), 1):
+        for setting in _settings(url, (*outer, f"url {number}"), [Scope("url", {})]):
+            is_written = setting.origin == "derived"
+            yield dataclasses.replace(setting, origin="written", where=check.where) if is_written else setting
 
 
 def _server(
@@ -85,6 +107,7 @@ def _server(
     for check in rs.checks:
         check_scope = Scope(check.KIND, written.of(check.where))
         yield from _settings(check, (*name, check.KIND), [check_scope, server, service])
+        yield from _urls(check, (*name, check.KIND))
 
 
 def _settings(block: Any, name: tuple[str, ...], scopes: Sequence[Scope]) -> Iterator[Setting]:

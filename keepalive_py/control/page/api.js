@@ -54,8 +54,10 @@ export const get = (path) => ask("GET", path);
 
 async function refusal(response) {
   const reply = await response.json().catch(() => ({}));
+  // The page cannot force a change.
+  const hint = reply.error?.hint?.replace("use --force", "use keepalive-ctl with --force");
   const text = reply.error
-    ? [reply.error.message, reply.error.hint].filter(Boolean).join("; ")
+    ? [reply.error.message, hint].filter(Boolean).join("; ")
     : `HTTP status ${response.status}`;
   return response.status === 401 ? new Unauthorised(text, reply.error?.message || text) : new Error(text);
 }

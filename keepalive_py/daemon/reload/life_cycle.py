@@ -379,6 +379,8 @@ class LifeCycle:
             return NOTHING_READ, Validation(str(error))
         except disk.DiskStalled as error:
             return NOTHING_READ, Validation(evidence_of(error), "fix the disk, and reload")
+        except OSError as error:  # as when the host's interfaces cannot be listed for lack of descriptors
+            return NOTHING_READ, Validation(f"cannot examine the host: {error}", "fix that, and reload")
         is_new = request.origin is VersionOrigin.NEW  # a local request, or a new version of the cluster
         validate = partial(self._reloader.validate, loaded, holds=holds, limits_removals=is_new)
         validation = await validate(

@@ -7,6 +7,7 @@ rows of `snapshot.virtual_server`: a `row` is the API's JSON object for a servic
 from __future__ import annotations
 
 import os
+import resource
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
@@ -358,8 +359,12 @@ def process_status(started_at: float) -> dict[str, object]:
 
 
 def resident_kilobytes() -> int:
-    with open("/proc/self/statm", encoding="ascii") as stream:
-        return int(stream.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") // 1024
+    """Return the resident memory, or its peak if no descriptor is left to read the present value."""
+    try:
+        with open("/proc/self/statm", encoding="ascii") as stream:
+            return int(stream.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") // 1024
+    except OSError:
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
 
 
 def microseconds(seconds: float) -> str:

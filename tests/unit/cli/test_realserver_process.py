@@ -95,3 +95,15 @@ def test_it_has_no_control_socket_of_its_own(server: RealServer, tmp_path: Path)
     server.begin()
 
     assert not (tmp_path / "control.sock").exists()
+
+
+def test_with_watch_the_correction_of_a_refused_new_include_is_enough(server: RealServer) -> None:
+    port, other = free_port(), free_port()
+    server.write(port)
+    server.begin("--watch")
+    included = server.directory / "new.conf"
+    included.write_text(BLOCK.format(port=other, more="check_intervall 5"))
+    server.config.write_text(f"include {included}\n")
+    server.says("Reload refused, the running configuration stays")
+    included.write_text(BLOCK.format(port=other, more=""))
+    server.says("Reload complete")

@@ -101,7 +101,7 @@ def test_a_service_that_is_not_there(files: Path, capsys: pytest.CaptureFixture[
 
 def test_a_server_that_is_not_there(files: Path, capsys: pytest.CaptureFixture[str]) -> None:
     words = ["config", "explain", "192.0.2.1:80", str(files / "lb.conf"), "--server"]
-    assert main([*words, "192.0.2.2 80"]) == 1
+    assert main([*words, "192.0.2.2:81"]) == 1
     found = capsys.readouterr()
     assert (found.out, "did you mean `192.0.2.2:80`?" in found.err) == ("", True)
     assert main([*words, "web"]) == 1
@@ -125,3 +125,13 @@ def test_what_a_keyword_means(capsys: pytest.CaptureFixture[str]) -> None:
     assert "here     no effect: keepalived does not use it either" in capsys.readouterr().out
     assert main(["config", "keyword", "lvs_shed"]) == 1
     assert "did you mean `lvs_sched`?" in capsys.readouterr().err
+
+
+def test_a_server_by_its_address_with_its_url_and_the_sorry_server(files, capsys):
+    (files / "more.conf").write_text(MORE + "sorry_server 192.0.2.8 80\n")
+    words = ("192.0.2.1:80", str(files / "lb.conf"), "--set")
+    found = explain(capsys, *words, "--server", "192.0.2.3")
+    assert found["url 1", "path"] == ("/", "written", None, "more.conf:3")
+    assert ("real_server 192.0.2.2:80", "weight") not in found
+    sorry = explain(capsys, *words)["virtual_server 192.0.2.1 80 TCP", "sorry_server"]
+    assert sorry == ("192.0.2.8:80", "written", None, "more.conf:4")

@@ -369,3 +369,12 @@ async def test_a_teams_uptime_ignores_steps_of_the_clock(rig, monkeypatch):
     monkeypatch.setattr(time, "time", lambda: later)
     status = rig.runtime.backend.create_team_backend(frozenset({"shop"})).status()
     assert status["uptime_seconds"] < 10**5
+
+
+async def test_without_descriptors_a_reload_is_refused_and_the_status_answers(rig, ask, monkeypatch):
+    no_descriptor = Mock(side_effect=OSError(errno.EMFILE, "Too many open files"))
+    monkeypatch.setattr(rig.runtime.reloader, "_load_texts", no_descriptor)
+    monkeypatch.setattr("keepalive_py.daemon.status.dump.open", no_descriptor, raising=False)
+    status, text = await ask("reload")
+    assert (status, "Too many open files" in text, "internal" in text) == (1, True, False)
+    assert json.loads((await ask("status", "--json"))[1])["resident_kilobytes"] > 0

@@ -491,3 +491,22 @@ async def test_the_newer_use_of_a_port_wins_in_any_order(
         assert [(each.record, each.timestamp) for each in kernel.all()] == (
             [] if both_end else [(new, 3.0)]
         ), order
+
+
+def test_a_node_may_not_stop_while_its_routine_comparison_fails():
+    async def history(world):
+        owner, _, _ = await open_one_connection(world)
+        assert owner.replicator.status().is_copied
+        has_failed = asyncio.Event()
+
+        async def fail(*_, **__):
+            has_failed.set()
+            raise OSError("cannot read the connections")
+
+        with mock.patch.object(owner.replicator, "_send_table", fail):
+            await has_failed.wait()
+            assert not owner.replicator.status().is_copied
+        await asyncio.sleep(SETTLE_TIME)
+        assert owner.replicator.status().is_copied
+
+    simulate(0, history)

@@ -8,16 +8,20 @@ import os
 import pickle
 import signal
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from structlog.testing import capture_logs
 
 from keepalive_py.net import Endpoint, Family
+from keepalive_py.python_checks import supervisor
+from keepalive_py.python_checks.messages import RunsAs, Setup
 from keepalive_py.system import subprocesses, worker
 from keepalive_py.system.worker import WorkerProcess
 
@@ -145,3 +149,13 @@ def test_a_message_cannot_have_a_module_imported(module, tmp_path, monkeypatch):
     with pytest.raises(pickle.UnpicklingError, match="not a value"):
         worker._loads(f"c{module}\nname\n.".encode())
     assert module not in sys.modules
+
+
+async def test_a_worker_of_python_checks_keeps_the_start_time_that_ends_its_back_off(monkeypatch):
+    monkeypatch.setattr(supervisor.Supervisor, "start", AsyncMock())
+    setup = Setup(RunsAs(os.getuid(), os.getgid()), (), {}, (), {}, None, shows_output=False)
+    checks = supervisor.Supervisor("test", setup, lambda: None)
+    checks._started_at = started_at = time.monotonic()  # as its base class does before `on_start`
+    checks.on_start()
+    checks._stop_import_timer()
+    assert checks._started_at == started_at

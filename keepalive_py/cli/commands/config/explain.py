@@ -29,7 +29,7 @@ from keepalive_py.config.tools.provenance import Setting, explained
 from keepalive_py.config.tools.reference import row
 from keepalive_py.daemon.reload.loading import read, read_with_places
 from keepalive_py.editing.nodes import skipped_nodes
-from keepalive_py.plan.selection import is_service
+from keepalive_py.plan.selection import is_service, parse_name
 
 # How the titles of blocks that define real servers begin.
 SERVER_TITLES = ("real_server ", "backup_real_server ", "dns_pool ")
@@ -42,7 +42,7 @@ def explain_arguments(parser: argparse.ArgumentParser) -> None:
         help="virtual server: its name, 192.0.2.1:80, `fwmark 3`, `group web`",
     )
     file_arguments(parser)
-    parser.add_argument("--server", metavar="SERVER", help="show only this real server, such as 10.0.0.1:80")
+    parser.add_argument("--server", metavar="SERVER", help="show only this real server, such as 10.0.0.1")
     parser.add_argument("--set", action="store_true", help="leave out default values")
     json_argument(parser)
 
@@ -65,7 +65,7 @@ def explain(args: argparse.Namespace) -> int:
         return report_unknown("virtual server", args.service, known, [service_name(vs) for vs in services])
     settings = [setting for vs in chosen for setting in explained(vs, written)]
     servers = list(dict.fromkeys(map(server_of, settings)))
-    if args.server is not None and args.server not in servers:
+    if args.server is not None and not any(is_named(server, args.server) for server in servers):
         servers = [name for name in servers if name]
         return report_unknown("real server", args.server, servers, servers)
     settings = [setting for setting in settings if is_selected(setting, args)]
@@ -104,7 +104,15 @@ def names(vs: VirtualServer) -> tuple[str, ...]:
 def is_selected(setting: Setting, args: argparse.Namespace) -> bool:
     if args.set and setting.origin == "default":
         return False
-    return args.server is None or args.server == server_of(setting)
+    return args.server is None or is_named(server_of(setting), args.server)
+
+
+def is_named(server: str, text: str) -> bool:
+    """Tell whether `text` names a result of `server_of`. An address without a port names all its ports."""
+    known, wanted = parse_name(server), parse_name(text)
+    if known.address is None:  # a dns_pool
+        return server == text
+    return known.address == wanted.address and wanted.port in (None, known.port)
 
 
 def server_of(setting: Setting) -> str:
