@@ -266,15 +266,15 @@ def without_servers(block: type) -> st.SearchStrategy[list[str]]:
 
 
 @st.composite
-def virtual_server_lines(draw: st.DrawFn) -> list[str]:
-    head = draw(
+def virtual_server_lines(draw: st.DrawFn, head: str = "", version: int = 0) -> list[str]:
+    head = head or draw(
         st.one_of(
             ENDPOINTS.map(ServerHead().write),
             st.integers(1, 2**32 - 1).map("fwmark {}".format),
             st.sampled_from(["group g", "group h"]),
         )
     )
-    version = draw(st.sampled_from([4, 6]))
+    version = version or draw(st.sampled_from([4, 6]))
     addresses = ADDRESSES.filter(lambda address: address.version == version)
     inner = draw(without_servers(VirtualServer))
     for server in draw(st.lists(real_server_lines(addresses), min_size=1, max_size=3)):
@@ -315,6 +315,9 @@ def config_texts(draw: st.DrawFn) -> str:
     lines += ["local_address_group l {", *entries, "}"]
     for service in draw(st.lists(virtual_server_lines(), max_size=3)):
         lines += service
+    # One mark in two families makes two services, which have the same name.
+    for version in draw(st.sampled_from([(), (), (), (4, 6), (6, 4)])):
+        lines += draw(virtual_server_lines("fwmark 3", version))
     return "\n".join(lines) + "\n"
 
 

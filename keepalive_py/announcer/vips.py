@@ -3,7 +3,8 @@
 BGP announces an address only while enough of its services work. The block `bgp_announcer` selects the
 addresses: those of virtual servers that are in one of its prefixes, and those with a `vip` block
 (`AnnouncedVip`). An address depends on all its services, unless its `vip` block lists services. Only such a
-list can tie a service by firewall mark to an address.
+list can tie a service by firewall mark to an address. If both families have that mark, it means the service
+of the address's own family.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from keepalive_py.config.blocks.bgp_announcer import AnnouncedVip, BgpAnnouncer, ServiceName
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.net import Address
+from keepalive_py.net import Address, Family, family_of
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -102,16 +103,19 @@ def _vip(
     selected: list[Target] = []
     missing: list[str] = []
     for name in vip_block.services:
-        named = list(_named(name, targets, by_mark))
+        named = list(_named(name, family_of(address), targets, by_mark))
         selected += named
         if not named:
             missing.append(str(name))
     return Vip(address, rule.at_least, tuple(selected), tuple(missing))
 
 
-def _named(name: ServiceName, targets: list[Target], by_mark: Mapping[int, list[Target]]) -> Iterator[Target]:
+def _named(
+    name: ServiceName, family: Family, targets: list[Target], by_mark: Mapping[int, list[Target]]
+) -> Iterator[Target]:
     if name.protocol is None:  # it names a firewall mark
-        yield from by_mark.get(name.fwmark, ())
+        marked = by_mark.get(name.fwmark, [])
+        yield from [target for target in marked if target.key.family is family] or marked
         return
     for target in targets:
         endpoint = target.key.endpoint

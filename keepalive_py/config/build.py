@@ -68,7 +68,7 @@ from keepalive_py.config.schema.registry import Language
 from keepalive_py.config.schema.value_types import Block, Script, ScriptLine
 from keepalive_py.config.side_file import describe_unmatched, extend_virtual_servers, merge_targets
 from keepalive_py.config.table_size import check_table_size
-from keepalive_py.config.twins import check_names, with_joint_checks
+from keepalive_py.config.twins import check_names, with_joint_checks, with_shared_marks
 from keepalive_py.config.vrrp_consistency import check_vrrp
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import parse_address
@@ -451,7 +451,8 @@ def _build_config(top: Draft, files: tuple[str, ...], loader: _Loader) -> Config
     global_defs = _build_global_defs(top)
     context = _build_context(values, global_defs)
     # If several blocks describe one service, a real server that they share gets the checks of them all.
-    values["virtual_servers"] = with_joint_checks(_build_virtual_servers(top, loader, context))
+    services = with_joint_checks(_build_virtual_servers(top, loader, context))
+    values["virtual_servers"] = with_shared_marks(services)
     values["global_defs"] = global_defs
     # The build has collected in `context` the virtual servers that it left out for lack of real servers.
     values["empty_services"] = context.empty_services

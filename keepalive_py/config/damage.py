@@ -83,11 +83,11 @@ def loses_access_list(old: Config, new: Config, kept: Container[str] = ()) -> bo
     """
     if any(block.has_access_list for block in lost_extensions(old, new)):
         return True
-    with_lists = {service_name(vs): vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
+    with_lists = {vs.identity: vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
     if not with_lists:
         return False
     for vs in new.virtual_servers:
-        before = with_lists.get(service_name(vs))
+        before = with_lists.get(vs.identity)
         if before is None:
             continue
         allow_lists = 0 if service_name(vs) in kept else _count_usable(before.allow_list, old.allow_lists)

@@ -64,7 +64,7 @@ class KnownBlock(NamedTuple):
 
     @property
     def head(self) -> Service:
-        return Service(self.value.endpoint, self.value.fwmark, self.value.group)
+        return self.value.head
 
 
 class KnownBlocks:

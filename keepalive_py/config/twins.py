@@ -13,14 +13,23 @@ from typing import NamedTuple
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
 from keepalive_py.dataclasses import replace
-from keepalive_py.net import Endpoint
+from keepalive_py.net import Endpoint, Family
 
-__all__ = ["check_names", "twin_key", "with_joint_checks"]
+__all__ = ["check_names", "twin_key", "with_joint_checks", "with_shared_marks"]
 
 
 def twin_key(vs: VirtualServer) -> Hashable:
-    """Return a key that is equal for twins."""
-    return vs.endpoint, vs.fwmark, vs.group, vs.family, vs.protocol
+    """Return a key that is equal for twins. The blocks of a group are twins only within one family."""
+    return vs.identity, vs.family
+
+
+def with_shared_marks(services: list[VirtualServer]) -> list[VirtualServer]:
+    """Set `shares_mark` in each IPv6 service that only looks like a twin of an IPv4 service."""
+    ipv4_marks = {vs.fwmark for vs in services if vs.fwmark is not None and vs.family is Family.INET}
+    return [
+        replace(vs, shares_mark=True) if vs.family is Family.INET6 and vs.fwmark in ipv4_marks else vs
+        for vs in services
+    ]
 
 
 def with_joint_checks(services: list[VirtualServer]) -> list[VirtualServer]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 
-from keepalive_py.config.blocks.virtual_server import Service
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.side_file import UnmatchedBlock
 
@@ -39,20 +38,16 @@ def lost_extensions(old: Config, new: Config) -> list[UnmatchedBlock]:
     extensions = [block for block in blocks if not is_whole_service(block)]
     if _has_added_service(old, new, extensions):
         return extensions
-    old_heads = {_head(vs) for vs in (*old.virtual_servers, *old.empty_services)}
+    old_heads = {vs.head for vs in (*old.virtual_servers, *old.empty_services)}
     # If the main file still has the head, the block's protocol is wrong, unless that service has gone.
     removed = _transports(old, []) - _transports(new, extensions)
-    staying = {_head(vs) for vs in _without(new, extensions)}
+    staying = {vs.head for vs in _without(new, extensions)}
     gone = old_heads - staying
     return [
         block
         for block in extensions
         if block.head not in gone and (block.head, block.protocol) not in removed
     ]
-
-
-def _head(vs: VirtualServer) -> Service:
-    return Service(vs.endpoint, vs.fwmark, vs.group)
 
 
 def _without(config: Config, blocks: list[UnmatchedBlock]) -> list[VirtualServer]:
@@ -62,19 +57,19 @@ def _without(config: Config, blocks: list[UnmatchedBlock]) -> list[VirtualServer
 
 
 def _transports(config: Config, ignored: list[UnmatchedBlock]) -> set[Hashable]:
-    return {(_head(vs), vs.protocol) for vs in _without(config, ignored)}
+    return {(vs.head, vs.protocol) for vs in _without(config, ignored)}
 
 
 def _has_added_service(old: Config, new: Config, extensions: list[UnmatchedBlock]) -> bool:
     """Return whether `new` has a further service or line of a group, even one that has no servers yet."""
-    old_empty = {_head(vs) for vs in old.empty_services}
-    before = {(_head(vs), vs.protocol, line) for vs in old.virtual_servers for line in _lines(vs, old)}
+    old_empty = {vs.head for vs in old.empty_services}
+    before = {(vs.head, vs.protocol, line) for vs in old.virtual_servers for line in _lines(vs, old)}
     for vs in _without(new, extensions):
-        is_known = all((_head(vs), vs.protocol, line) in before for line in _lines(vs, new))
-        if not is_known and _head(vs) not in old_empty:
+        is_known = all((vs.head, vs.protocol, line) in before for line in _lines(vs, new))
+        if not is_known and vs.head not in old_empty:
             return True
-    known_heads = old_empty | {_head(vs) for vs in old.virtual_servers} | {block.head for block in extensions}
-    return any(_head(vs) not in known_heads for vs in new.empty_services)
+    known_heads = old_empty | {vs.head for vs in old.virtual_servers} | {block.head for block in extensions}
+    return any(vs.head not in known_heads for vs in new.empty_services)
 
 
 def _lines(vs: VirtualServer, config: Config) -> tuple[Hashable, ...]:

@@ -4,8 +4,8 @@ This module writes the text format itself. prometheus_client needs one call of m
 thousand servers, which would delay health checks; here the caller yields between virtual servers. The tests
 read the result with that library's parser.
 
-The labels `service` and `server` are the names in logs and notifications. If a configuration has two virtual
-servers of the same name, the second adds only its further real servers: Prometheus rejects duplicate rows.
+`health/messages/names.py` makes the labels `service` and `server`. If a configuration has two virtual servers
+with the same label, the second adds only its further real servers: Prometheus rejects duplicate rows.
 
 Format: https://prometheus.io/docs/instrumenting/exposition_formats/, version 0.0.4.
 """

@@ -63,7 +63,7 @@ from keepalive_py.dataplane.capacity.component import Capacity
 from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import IPVS
 from keepalive_py.node.component import Node
@@ -489,7 +489,7 @@ def service_rows(context: SnapshotContext, selector: Selector) -> Iterator[shape
 
 
 def service_names(service: ServiceState) -> shapes.ServiceNames:
-    return {"service": vs_name(service.vs), "service_name": service.vs.name}
+    return {"service": vs_label(service.vs), "service_name": service.vs.name}
 
 
 def server_rows(context: SnapshotContext, selector: Selector) -> Iterator[shapes.ListedServer]:

@@ -33,7 +33,7 @@ from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.session_rules.wanted import Needs
 from keepalive_py.dataplane.table_limits import table_refusals, takes_no_server
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.reload import identity
 from keepalive_py.kernel import modules
 from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.net import DPVS, IPVS, MEMORY, NFTABLES, Family, family_of
@@ -350,9 +350,9 @@ class Capabilities(Component):
         serverless = list(_services(config, unguarded))
         if self.forwarder not in TITLES:
             return serverless
-        running = {vs_name(vs): vs for vs in self._config.virtual_servers}
+        running = {identity(vs): vs for vs in self._config.virtual_servers}
         for vs in config.virtual_servers:
-            before = running.get(vs_name(vs))
+            before = running.get(identity(vs))
             if before is not None and _replaces_all_servers(before, vs):
                 emptied = (slot for slot in slots(vs, config) if takes_no_server(vs, slot, self.forwarder))
                 serverless += (str(slot.service.key) for slot in emptied)

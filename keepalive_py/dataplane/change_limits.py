@@ -18,7 +18,7 @@ from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.dataplane import agent_of
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health.decision import Decision
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label
 from keepalive_py.health.override import Action, Override
 from keepalive_py.net import DPVS, Protocol
 from keepalive_py.plan.desired import desired, removes_idle_servers
@@ -90,17 +90,17 @@ class ChangeLimits(Component):
 
     def _find_resets(self, config: Config) -> list[str]:
         """Return the servers of persistent services whose weight becomes 0."""
-        serving: set[tuple[str, object]] = set()
+        serving: set[tuple[object, object]] = set()
         for vs in self._config.virtual_servers:
             if removes_idle_servers(vs, DPVS):  # true for a persistent service
-                serving.update((vs_name(vs), rs.endpoint) for rs in vs.real_servers if rs.weight)
+                serving.update((vs.identity, rs.endpoint) for rs in vs.real_servers if rs.weight)
         resets = []
         for vs in config.virtual_servers:
             if not removes_idle_servers(vs, DPVS) or vs.expire_quiescent_conn:
                 continue
             for rs in vs.real_servers:
-                if not rs.weight and (vs_name(vs), rs.endpoint) in serving:
-                    resets.append(f"{vs_name(vs)}: {rs.endpoint} gets weight 0, and {RESETS}")
+                if not rs.weight and (vs.identity, rs.endpoint) in serving:
+                    resets.append(f"{vs_label(vs)}: {rs.endpoint} gets weight 0, and {RESETS}")
         return resets
 
 

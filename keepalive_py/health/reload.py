@@ -119,12 +119,8 @@ def reload(
 
 
 def identity(vs: VirtualServer) -> Hashable:
-    """Return the key by which a reload finds the same virtual server again."""
-    if vs.group is not None:
-        return ("group", vs.group, vs.group_index, vs.protocol)
-    if vs.fwmark is not None:
-        return ("fwmark", vs.fwmark, vs.family)
-    return (vs.endpoint, vs.protocol)
+    """Return the key by which a reload finds the same block again. A group numbers its blocks."""
+    return vs.identity, vs.group_index
 
 
 def paired(old: Iterable[T], key: Callable[[T], Hashable], keys: Iterable[Hashable]) -> list[T | None]:

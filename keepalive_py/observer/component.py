@@ -33,7 +33,7 @@ from keepalive_py.config.pool_change import PoolChange, have_same_settings
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, OBSERVING, Capabilities
 from keepalive_py.health.events import Event
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.observer.source import Reading, Source
 from keepalive_py.observer.targets import ForwardingMode, Members, is_observable, names_of
@@ -288,24 +288,24 @@ class Observer(Component):
             servers = [server.rs for server in service.servers if server.is_usable]
             if any(map(self._source.is_local, servers)):
                 what = "the clients of a real server on this node cannot be observed"
-                yield Problem(UNOBSERVED.kind, what, vs_name(service.vs), remedy="rely on its checks")
+                yield Problem(UNOBSERVED.kind, what, vs_label(service.vs), remedy="rely on its checks")
             elif all(map(is_observable, servers)):
                 what = "SYNs arrive and reach no server"
                 evidence = f"{sent} of the last {arrived} left this node"
-                yield Problem("syns_lost", what, vs_name(service.vs), evidence, "run keepalive-ctl doctor")
+                yield Problem("syns_lost", what, vs_label(service.vs), evidence, "run keepalive-ctl doctor")
 
 
 def _find_unobservable(config: Config) -> list[Problem]:
     what = "the clients of tunnels with remcsum cannot be observed"
     return [
-        Problem(UNOBSERVED.kind, what, vs_name(vs), remedy="use csum or nocsum")
+        Problem(UNOBSERVED.kind, what, vs_label(vs), remedy="use csum or nocsum")
         for vs in config.virtual_servers
         if vs.observe_clients and not all(map(is_observable, vs.real_servers))
     ]
 
 
 def _location(service: ServiceState, server: ServerState) -> str:
-    return server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
+    return server_place(rs_name(service.vs, server.rs.endpoint), vs_label(service.vs))
 
 
 def _find_released(members: Members, alone_or_stuck: set[ServerState]) -> set[tuple[ForwardingMode, bytes]]:

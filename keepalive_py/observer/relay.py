@@ -42,7 +42,7 @@ from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
 from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label
 from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
 from keepalive_py.kernel.packet_queue import PacketQueue, Queued
 from keepalive_py.kernel_resources import PREROUTING, RELAY_TABLE, RELAYED_PRIORITY
@@ -131,14 +131,14 @@ class Relay(Component):
             for check, blocker in relayed_checks(vs):
                 if check.service_path is None:  # it cannot be relayed, and `blocker` says why
                     unrelayed.append(
-                        Problem(FAILURE.kind, NOT_RELAYED, vs_name(vs), blocker, NOT_RELAYED_REMEDY)
+                        Problem(FAILURE.kind, NOT_RELAYED, vs_label(vs), blocker, NOT_RELAYED_REMEDY)
                     )
                 else:
                     ticket = check.ticket()
                     route = Route(check.target.address.packed, check.service_path)
                     # Keep an existing route: open connections record in it that their packets have passed.
                     routes[ticket] = self._routes.get(ticket, route)
-                    routes[ticket].where = vs_name(vs)
+                    routes[ticket].where = vs_label(vs)
         self._unrelayed_checks.set(dict.fromkeys(unrelayed))
         self._routes = routes
         self._servers = servers

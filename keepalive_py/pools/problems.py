@@ -15,7 +15,7 @@ from typing import Final
 
 from keepalive_py.config.blocks.dns_pool import MAX_TTL
 from keepalive_py.config.blocks.real_server import Departure
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label
 from keepalive_py.pools.dns.answers import Answer, Cause, LookupFailed
 from keepalive_py.pools.dns.listing import Listing
 from keepalive_py.pools.membership import PoolMembership
@@ -49,7 +49,7 @@ def listing_problems(
         remedy = "give the target an address, or remove its SRV record"
         yield Problem("dns_failed", what, where, _name_some(answer.unresolved), remedy)
     if listing.left_out:
-        what = f"servers that DNS lists are left out of {vs_name(membership.written)}"
+        what = f"servers that DNS lists are left out of {vs_label(membership.written)}"
         evidence = _name_some([f"{server.endpoint} ({server.reason})" for server in listing.left_out])
         yield Problem("dns_left_out", what, where, evidence, "correct the records, or the dns_pool")
     if listing.kept:
@@ -79,7 +79,7 @@ def retained_server_problems(membership: PoolMembership, now: float) -> Iterator
     if names:
         what = "servers that no source lists still get clients, because too few listed ones are up"
         remedy = "see why with: keepalive-ctl servers"
-        yield Problem("servers_standing_in", what, vs_name(membership.written), _name_some(names), remedy)
+        yield Problem("servers_standing_in", what, vs_label(membership.written), _name_some(names), remedy)
 
 
 def _name_some(names: Sequence[str]) -> str:

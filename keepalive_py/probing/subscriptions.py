@@ -18,7 +18,7 @@ from typing import Final
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label, vs_name
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Passed, Verdict
 from keepalive_py.probing.engine import Engine
@@ -105,7 +105,7 @@ class Probes:
         # A check that runs a child process counts against its virtual server's limit of such processes.
         owner = ""
         if self.registry[checker.config.KIND].child and checker.server and checker.server.service:
-            owner = vs_name(checker.server.service.vs)
+            owner = vs_label(checker.server.service.vs)
         return self.engine.add(checker.config, report, first_in=first_in, owner=owner)
 
     def _on_verdict_of_joining(

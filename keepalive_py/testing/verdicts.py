@@ -10,7 +10,8 @@ from keepalive_py import dataclasses
 from keepalive_py.checkers.operations import Checker, Probe
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name
+from keepalive_py.health.messages.spellings import service_name
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.probing import Engine, Subscription
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
@@ -44,7 +45,7 @@ def name_of(checker: CheckerState) -> CheckName:
     service = None if server is None else server.service
     if server is None or service is None:
         return ("", "", 0)  # the check has been removed
-    return vs_name(service.vs), rs_name(service.vs, server.rs.endpoint), server.checkers.index(checker)
+    return service_name(service.vs), rs_name(service.vs, server.rs.endpoint), server.checkers.index(checker)
 
 
 @dataclass

@@ -26,7 +26,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.diagnosis.services import services_of
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.pools.members import Member, fill_pools
@@ -194,4 +194,4 @@ def with_running_members(config: Config, control: str) -> Config:
             endpoint = Endpoint(parse_address(row["address"]), row["port"])
             member = Member(endpoint, row["configured_weight"], row.get("backup", False))
             members.setdefault((row["service"], row.get("source", "")), []).append(member)
-    return fill_pools(config, lambda vs, pool: members.get((vs_name(vs), pool_source(pool)), ()))
+    return fill_pools(config, lambda vs, pool: members.get((vs_label(vs), pool_source(pool)), ()))

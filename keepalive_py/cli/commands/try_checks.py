@@ -22,7 +22,7 @@ from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.dataclasses import replace
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label
 from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
 from keepalive_py.notify.launcher import ScriptCredentials
@@ -162,7 +162,7 @@ def row_of(
     vs: VirtualServer, rs: RealServer, check: CheckConfig, verdict: Verdict, seconds: float = 0.0
 ) -> Row:
     return {
-        "service": vs_name(vs),
+        "service": vs_label(vs),
         "server": rs_name(vs, rs.endpoint),
         "kind": check.KIND,
         "label": check.label(),

@@ -214,7 +214,8 @@ class AnnouncedVip:
         ServiceNameKind(),
         repeated=True,
         default=(),
-        doc="A service that `rule` counts for this address; by default all services of the address.",
+        doc="A service that `rule` counts for this address; by default all services of the address."
+        " A mark that both families have means the service of the address's own family.",
     )
     communities: tuple[tuple[int, ...], ...] = keyword(
         "community", CommunityKind(), repeated=True, default=(), doc="BGP community of the address."

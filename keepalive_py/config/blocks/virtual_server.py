@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Address
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.config.blocks.access_lists import AccessKeywords
 from keepalive_py.config.blocks.check import INTERVAL
@@ -75,11 +75,23 @@ FWMARK: Final = Integer(1, UINT32, lenient=True)  # lenient: `5x` is reported, a
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """The identity of a virtual server: exactly one of these is set."""
+    """What the first line of a virtual server names: exactly one of these is set."""
 
     endpoint: Endpoint | None = None
     fwmark: int | None = None
     group: str | None = None
+
+
+class ServiceIdentity(NamedTuple):
+    """What tells the service of a virtual server from all others. Several blocks can have the same one.
+
+    As in the kernel, one firewall mark in two families makes two services. An address has its family in it,
+    and a group can have both, so their `mark_family` is None.
+    """
+
+    head: Service
+    mark_family: Family | None
+    protocol: Protocol
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,6 +292,7 @@ class VirtualServer(
     group: str | None = None
     group_index: int = 0
     only_marks: bool = field(default=False, compare=False)
+    shares_mark: bool = field(default=False, compare=False, repr=False)  # of IPv6, with a service of IPv4
     moves_flows: bool = field(default=False, compare=False)  # lvs_move_flows of global_defs
     has_nat64: bool = field(default=False, compare=False)  # its IPv6 addresses have IPv4 servers, for DPVS
     # The defaults that the block sets for its servers and checks, such as `retry`. The servers and checks
@@ -439,6 +452,20 @@ class VirtualServer(
         object.__setattr__(self, "has_python_checks", has_python_checks)
         # Until DNS has filled it, a `dns_pool` stands among the servers as the pattern for its members.
         object.__setattr__(self, "has_dns_pools", any(rs.is_pattern for rs in self.real_servers))
+
+    @property
+    def head(self) -> Service:
+        return Service(self.endpoint, self.fwmark, self.group)
+
+    @property
+    def identity(self) -> ServiceIdentity:
+        """The key for each lookup of a service. Its names are no keys, because they can lack the family."""
+        return ServiceIdentity(self.head, None if self.fwmark is None else self.family, self.protocol)
+
+    @property
+    def has_protocol(self) -> bool:
+        """False if only firewall marks select its packets, so that `protocol` is a placeholder."""
+        return self.fwmark is None and not self.only_marks
 
     @property
     def primaries(self) -> Iterator[RealServer]:

@@ -278,7 +278,8 @@ async function refreshDetail() {
   const name = view.open,
     found = await get(`/v1/services?service=${encodeURIComponent(name)}`);
   if (view.open !== name) return;
-  if (found.services.length) showDetail(found.services[0], act, close);
+  const row = found.services.find((each) => each.service === name) || found.services[0]; // a mark selects both families
+  if (row) showDetail(row, act, close);
   else close();
 }
 

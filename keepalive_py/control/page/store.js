@@ -103,7 +103,7 @@ function stateOf(row) {
 function addressOf(row) {
   if (row.address !== undefined)
     return row.address.includes(":") ? `[${row.address}]:${row.port}` : `${row.address}:${row.port}`;
-  return row.fwmark !== undefined ? `fwmark ${row.fwmark}` : `group ${row.group}`;
+  return row.fwmark !== undefined ? row.service.replace("FWM", "fwmark") : `group ${row.group}`;
 }
 
 /** Return the name of a service, if it has one, and its address. Several services may share a name. */

@@ -34,7 +34,7 @@ from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.switches import EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES, IpvsSwitches
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import Decision, loses_clients
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.links import kernel_version
 from keepalive_py.kernel.namespaces import run_in
@@ -253,8 +253,8 @@ class FlowExpiry(Component):
             yield Problem("flows_not_moved", EFFECTS[name], evidence=evidence, remedy=remedy)
         has_conflict = self._persistence.ejecting and self._persistence.keeping
         if has_conflict and EXPIRE_TEMPLATES not in self._needed_sysctls():
-            ejecting = min(vs_name(service.vs) for service in self._persistence.ejecting)
-            keeping = min(vs_name(service.vs) for service in self._persistence.keeping)
+            ejecting = min(vs_label(service.vs) for service in self._persistence.ejecting)
+            keeping = min(vs_label(service.vs) for service in self._persistence.keeping)
             what = "persistent clients stay with a server that has failed"
             evidence = f"IPVS would also move those of a server with weight 0 in {keeping}"
             yield Problem("flows_not_moved", what, ejecting, evidence, "drain or remove that server")

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from typing import ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
@@ -34,6 +34,7 @@ from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.reload import identity
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.problem import Problem
 from keepalive_py.snmp.requests import Subtree
@@ -83,7 +84,7 @@ class SnmpComponent(Component):
         self._agent_settings: AgentSettings | None = None  # None before the first `prepare`
         # The VRRP instances for traps. Those that a reload has just deleted stay, for their last trap.
         self._instances: dict[str, VrrpInstance] = {}
-        self._services_by_name: dict[str, ServiceState | None] = {}  # a cache for traps; None: removed
+        self._cached_services: dict[Hashable, ServiceState | None] = {}  # for traps; None: removed
         self._up_since: dict[str, float] = {}  # by instance: monotonic time at which it began to work
         self._new_masters: set[str] = set()  # instances for which `_report_masters` has yet to send traps
         self._reporter: asyncio.Task[None] | None = None
@@ -104,7 +105,7 @@ class SnmpComponent(Component):
         self._instances = {**self._config.vrrp_instances, **config.vrrp_instances}
         self._config = config
         self._parts = parts
-        self._services_by_name = {}
+        self._cached_services = {}
         socket = options.snmp_socket or defs.snmp_socket or DEFAULT_SOCKET
         ages = defs.snmp_vs_stats_update_interval, defs.snmp_rs_stats_update_interval
         # One read gives the counters of services and servers, so they are cached for the shorter interval.
@@ -120,7 +121,7 @@ class SnmpComponent(Component):
         self._clear_cache()
 
     async def configure(self, config: Config) -> None:
-        self._services_by_name = {}
+        self._cached_services = {}
         self._up_since = {name: at for name, at in self._up_since.items() if name in config.vrrp_instances}
         self._clear_cache()
 
@@ -273,14 +274,14 @@ class SnmpComponent(Component):
         if not self._sends_traps_for("checker"):
             return
         for event in filter(traps.has_trap, events):
-            name = vs_name(event.vs)
-            if name not in self._services_by_name:
-                self._services_by_name = {
-                    vs_name(state.vs): state for state in self._context.balancer.services
+            key = identity(event.vs)
+            if key not in self._cached_services:
+                self._cached_services = {
+                    identity(state.vs): state for state in self._context.balancer.services
                 }
                 # Remember a removed service too, so that its further events do not rebuild the cache.
-                self._services_by_name.setdefault(name, None)
-            if service := self._services_by_name[name]:
+                self._cached_services.setdefault(key, None)
+            if service := self._cached_services[key]:
                 with log.guard(self.name):
                     self._send(traps.of_event(event, Service(service, self._context)))
 

@@ -14,7 +14,7 @@ absence by writing its own default, so it marks that line with the comment DEFAU
 
 from __future__ import annotations
 
-from collections.abc import Container, Hashable, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.language.diagnostics import Span
@@ -36,13 +36,13 @@ def changes_by_absence(old: Config, new: Config, texts: Mapping[str, bytes]) -> 
     if not suspects:
         return
     # The list is reversed so that the first of several equal virtual servers wins in the dict.
-    running = {(_service_address(vs), vs.protocol): vs for vs in reversed(old.virtual_servers)}
-    staying = {(_service_address(vs), vs.protocol) for vs in new.virtual_servers}
-    removed_protocols = dict(running.keys() - staying)  # by `_service_address`
+    running = {vs.identity: vs for vs in reversed(old.virtual_servers)}
+    removed = running.keys() - {vs.identity for vs in new.virtual_servers}
+    removed_protocols = {gone.head: gone.protocol for gone in removed if gone.head.fwmark is None}
     for vs in suspects:
-        before = running.get((_service_address(vs), vs.protocol))
+        before = running.get(vs.identity)
         if before is None:
-            if removed_protocol := removed_protocols.get(_service_address(vs)):
+            if removed_protocol := removed_protocols.get(vs.head):
                 yield from _forgotten_protocol(vs, removed_protocol, template_defaults)
             continue
         method = _replaced_method(before, vs) if "forwarding" in vs.unwritten else ""
@@ -61,11 +61,6 @@ def _forgotten_protocol(
         text = f"no protocol is set: {service_name(vs)} is used, {effect}: add `protocol`"
         where = None if is_from_template else vs.where  # the mistake is in the template's values then
         yield where, text
-
-
-def _service_address(vs: VirtualServer) -> Hashable:
-    """Return what the block's first line names: an address and port, a group or a mark."""
-    return vs.endpoint or vs.group or (vs.fwmark, vs.family)
 
 
 def _blocks_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[str, int]]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Hashable
 
 from keepalive_py.config.model import Config
-from keepalive_py.config.tools.diff import service_name
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Removals", "removals"]
@@ -56,9 +55,9 @@ def _inventory(config: Config) -> tuple[set[Hashable], set[Hashable]]:
     services: set[Hashable] = set()
     servers: set[Hashable] = set()
     for vs in config.virtual_servers:
-        name = service_name(vs)
+        service = vs.identity
         # A virtual server without a group is one service, for which None stands in as its only member.
         members = config.groups[vs.group].members if vs.group is not None else (None,)
-        services.update((name, member) for member in members)
-        servers.update((name, rs.endpoint) for rs in vs.real_servers)
+        services.update((service, member) for member in members)
+        servers.update((service, rs.endpoint) for rs in vs.real_servers)
     return services, servers

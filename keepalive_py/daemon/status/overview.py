@@ -24,7 +24,7 @@ from keepalive_py.daemon.status.snapshot import (
     sorry_server,
 )
 from keepalive_py.health.decision import shown
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.plan.desired import Slot
@@ -40,7 +40,7 @@ def row(service: ServiceState, context: SnapshotContext) -> Json:
     vs_slots = slots_of(service.vs, context)  # its services in the dataplane; a group has several
     counters = service_counters(vs_slots, context) or {}
     return {
-        "service": vs_name(vs),
+        "service": vs_label(vs),
         "service_name": vs.name,
         **location(vs, context.config),
         "protocol": vs.protocol.name,

@@ -19,7 +19,7 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.health.decision import is_served
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label
 from keepalive_py.health.service_state import Tier
 from keepalive_py.health.verdict import Failed, Unknown
 from keepalive_py.notify.script_needs import is_restricted, restricted_failure
@@ -67,14 +67,14 @@ class BalancerProblems(Component):
                 continue
             if service.reported_tier is Tier.SORRY:
                 what = "only the sorry server gets connections"
-                yield Problem("no_server", what, vs_name(service.vs), "", remedy)
+                yield Problem("no_server", what, vs_label(service.vs), "", remedy)
             elif not is_served(service):
                 what = "no server gets connections, so clients are refused"
                 # A service that was never in use and has no server up probably has no clients yet, so it is
                 # only a warning.
                 has_clients = service.was_in_use or any(server.alive for server in service.servers)
                 severity = Severity.CRITICAL if has_clients else Severity.WARNING
-                yield Problem("no_server", what, vs_name(service.vs), "", remedy, severity)
+                yield Problem("no_server", what, vs_label(service.vs), "", remedy, severity)
 
     def _checks_without_result(self) -> Iterator[Problem]:
         # A shortcut: if no check has ever had an unknown result, the services need not be searched.
@@ -96,7 +96,7 @@ class BalancerProblems(Component):
                         continue
                     if last.detail and any(text.endswith(last.detail) for text in reported):
                         continue
-                    where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
+                    where = server_place(rs_name(service.vs, server.rs.endpoint), vs_label(service.vs))
                     evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
                     yield Problem("check_cannot_run", what, where, evidence, remedy)
 
@@ -128,7 +128,7 @@ class BalancerProblems(Component):
             server = checker.server
             if server is not None and server.service is not None:
                 service = server.service
-                where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
+                where = server_place(rs_name(service.vs, server.rs.endpoint), vs_label(service.vs))
                 kind = checker.config.KIND
                 remedy = "set require_reply" if kind == "UDP_CHECK" else "make the check faster"
                 evidence = f"{kind} {checker.config.label()}".strip() + " waits for its turn"

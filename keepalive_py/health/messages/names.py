@@ -1,4 +1,9 @@
-"""Names of virtual and real servers in logs, FIFO lines and mails. Pure."""
+"""Names of virtual and real servers. Pure.
+
+A *name* is keepalived's, as in logs, FIFO lines, mails and events. Overrides and the cluster store it too.
+The name `FWM 3` stands for the services of both families. A *label* tells these two apart, in metrics, lists
+and problems, and otherwise equals the name.
+"""
 
 from __future__ import annotations
 
@@ -19,11 +24,14 @@ def vs_name(vs: VirtualServer) -> str:
     return f"FWM {vs.fwmark}"
 
 
+def vs_label(vs: VirtualServer) -> str:
+    """Return the name, or `FWM MARK IPv6` if an IPv4 service has the same mark."""
+    return f"{vs_name(vs)} IPv6" if vs.shares_mark else vs_name(vs)
+
+
 def rs_name(vs: VirtualServer, endpoint: Endpoint) -> str:
     """Return `[ADDRESS]:tcp:PORT` of a server of `vs`; with a firewall mark the protocol is `none`."""
-    return endpoint_name(
-        endpoint, "none" if vs.only_marks or vs.fwmark is not None else PROTOCOL_NAMES[vs.protocol]
-    )
+    return endpoint_name(endpoint, PROTOCOL_NAMES[vs.protocol] if vs.has_protocol else "none")
 
 
 def endpoint_name(endpoint: Endpoint, protocol: str) -> str:

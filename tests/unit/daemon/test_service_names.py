@@ -14,7 +14,7 @@ from keepalive_py.cli.ctl import main
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.status.snapshot import location
-from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.messages.names import vs_label, vs_name
 from keepalive_py.net import parse_address
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.selection import is_service
@@ -75,7 +75,7 @@ def test_every_spelling_that_is_printed_selects_its_service_alone():
         printed = {
             vs_name(vs),
             service_name(vs),
-            service_address({**location(vs, config), "protocol": vs.protocol.name}),
+            service_address({**location(vs, config), "protocol": vs.protocol.name, "service": vs_label(vs)}),
             *map(str, keys),
             *(str(key.endpoint) for key in keys if key.endpoint),
         }

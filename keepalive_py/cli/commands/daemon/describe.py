@@ -35,7 +35,8 @@ def service_address(service: Row) -> str:
         address = f"[{service['address']}]" if ":" in service["address"] else service["address"]
         return f"{service['protocol']} {address}:{service['port']}"
     if "fwmark" in service:
-        return f"fwmark {service['fwmark']}"
+        family = " IPv6" if service["service"].endswith(" IPv6") else ""  # if IPv4 has the same mark
+        return f"fwmark {service['fwmark']}{family}"
     return f"group {service['group']} ({', '.join(service['members'])})"
 
 
