@@ -30,7 +30,7 @@ def reserved_addresses(
     """Return the addresses for which the configuration has another use, each with the reason."""
     reserved = {line.address: "`static_ipaddress` has it" for line in config.static_addresses}
     for instance in config.vrrp_instances.values():
-        for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+        for line in instance.all_addresses:
             reserved[line.address] = "a vrrp_instance has it"
     for group in config.local_address_groups.values():
         for span in group.addresses:

@@ -63,7 +63,7 @@ def _has_local_dataplane(config: Config) -> bool:
 
 def _vrrp_addresses(config: Config) -> Iterator[InterfaceAddress]:
     for instance in config.vrrp_instances.values():
-        for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+        for line in instance.all_addresses:
             if line.is_tracked:  # with `no_track`, the instance works without the address
                 interface = line.interface or instance.interface
                 yield InterfaceAddress(

@@ -21,7 +21,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.vrrp_trackers import Finding, cleared_weights, ignored_weights, unknown_services
 from keepalive_py.net import Family
 
-__all__ = ["check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
+__all__ = ["accepts_packets", "check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
 
 MTU: Final = 1500  # bytes, of Ethernet
 MAX_INTERVAL: Final = 40.95  # s, 12 bits of centiseconds (RFC 9568 section 5.2.7)
@@ -47,6 +47,18 @@ def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
         return 3
     default = 3 if instance.family is Family.INET6 else defs.vrrp_version
     return instance.version or default
+
+
+def accepts_packets(instance: VrrpInstance, defs: GlobalDefs) -> bool:
+    """Tell whether a master accepts packets that are sent to its virtual addresses.
+
+    - The address owner (priority 255) always does (RFC 9568 section 6.1).
+    - In strict mode, another master does only in version 3, and only if `accept` is written explicitly.
+    - Otherwise `accept` and `no_accept` decide.
+    """
+    is_owner = priority_of(instance) == OWNER
+    strict_mode_allows = "accept" in instance.written and version_of(instance, defs) == 3
+    return is_owner or (instance.accept and (strict_mode_allows or not is_strict(instance, defs)))
 
 
 def check_vrrp(config: Config) -> Iterator[Diagnostic]:

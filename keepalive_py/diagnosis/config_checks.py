@@ -7,12 +7,11 @@ from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.config.vrrp_consistency import is_strict, priority_of
+from keepalive_py.config.vrrp_consistency import accepts_packets, is_strict
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.net import Address
 from keepalive_py.problem import Problem, Severity
 
-OWNER: Final = 255  # the priority of the owner of the addresses, which always accepts packets
 # The parser accepts these mistakes, and goes on with a default or a correction. The key is the code and the
 # keyword of its diagnostic. The value is the problem's kind, its description and its remedy.
 REPAIRS: Final = {
@@ -69,14 +68,12 @@ def dropped_by_vrrp(config: Config) -> dict[Address, tuple[str, str]]:
     """
     dropped = {}
     for name, instance in config.vrrp_instances.items():
+        if accepts_packets(instance, config.global_defs):
+            continue
+        word = "no_accept"
         if is_strict(instance, config.global_defs):
             word = "strict_mode" if instance.strict_mode else "vrrp_strict"
-        elif not instance.accept:
-            word = "no_accept"
-        else:
-            continue
-        if priority_of(instance) != OWNER:
-            dropped.update({line.address: (name, word) for line in instance.virtual_addresses})
+        dropped.update({line.address: (name, word) for line in instance.all_addresses})
     return dropped
 
 

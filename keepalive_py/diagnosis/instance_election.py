@@ -44,7 +44,7 @@ VIRTUAL_LINK_KINDS: Final = ("macvlan", "ipvlan")  # the links of use_vmac and u
 
 
 def addresses_of(instance: VrrpInstance) -> list[Address]:
-    return [line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses)]
+    return [line.address for line in instance.all_addresses]
 
 
 def _explains_split(problem: Problem) -> bool:

@@ -92,9 +92,7 @@ class ManagedAddresses:
         self._prefixes = [prefix for block in blocks for prefix in block.prefixes]
         self.vips = [vip for block in blocks for vip in block.vips]
         self._of_vrrp = {
-            line.address
-            for instance in config.vrrp_instances.values()
-            for line in (*instance.virtual_addresses, *instance.excluded_addresses)
+            line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses
         }
         self.named = {vip.address for vip in self.vips} | self._of_vrrp
 

@@ -118,7 +118,7 @@ class BoundAddresses(Component):
         """
         self._vrrp_bindings = set()
         for instance in config.vrrp_instances.values():
-            for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+            for line in instance.all_addresses:
                 self._vrrp_bindings.add(Binding(line.address, line.interface or instance.interface))
         what = "`vip_bind_dev` is ignored, because a vrrp_instance has the address on that interface"
         remedy = "remove one of the two; with `track_service`, VRRP follows the quorum"

@@ -324,7 +324,7 @@ class Daemon(Faults, Expectations):
         config = self.environment.programs.config
         block = block_of(config)
         for instance in config.vrrp_instances.values():
-            lines = (*instance.virtual_addresses, *instance.excluded_addresses)
+            lines = instance.all_addresses
             if any(line.address == address for line in lines):
                 return True
         return block is not None and any(address in prefix for prefix in block.prefixes)

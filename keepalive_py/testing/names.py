@@ -63,9 +63,7 @@ class Names:
         self.addresses.update(str(line.address) for line in config.static_addresses)
         for name, instance in config.vrrp_instances.items():
             self.instances.add(name)
-            self.addresses.update(
-                str(line.address) for line in (*instance.virtual_addresses, *instance.excluded_addresses)
-            )
+            self.addresses.update(str(line.address) for line in instance.all_addresses)
         if (block := block_of(config)) is not None:
             self.prefixes.update(block.prefixes)
 

@@ -366,7 +366,7 @@ class VrrpComponent(Component):
         """Return the virtual addresses of each instance. `only_tracked` omits those with `no_track`."""
         addresses: dict[str, list[Address]] = {}
         for instance in self._settings.interfaces.instances:
-            lines = (*instance.virtual_addresses, *instance.excluded_addresses)
+            lines = instance.all_addresses
             addresses[instance.name] = [line.address for line in lines if line.is_tracked or not only_tracked]
         return addresses
 

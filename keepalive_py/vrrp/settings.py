@@ -18,6 +18,7 @@ from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.config.vrrp_consistency import (
     MAX_INTERVAL,
+    accepts_packets,
     first_set,
     is_strict,
     priority_of,
@@ -118,18 +119,6 @@ def _resolved(instance: VrrpInstance, defs: GlobalDefs, rule_counts: Counter[Fam
         transmit_from_base=from_base and not strict,
         promote_secondaries=instance.promote_secondaries and not (vmac or instance.ipvlan),
     )
-
-
-def accepts_packets(instance: VrrpInstance, defs: GlobalDefs) -> bool:
-    """Tell whether a master accepts packets that are sent to its virtual addresses.
-
-    - The address owner (priority 255) always does (RFC 9568 section 6.1).
-    - In strict mode, another master does only in version 3, and only if `accept` is written explicitly.
-    - Otherwise `accept` and `no_accept` decide.
-    """
-    is_owner = priority_of(instance) == OWNER_PRIORITY
-    strict_mode_allows = "accept" in instance.written and version_of(instance, defs) == 3
-    return is_owner or (instance.accept and (strict_mode_allows or not is_strict(instance, defs)))
 
 
 def advert_interval(instance: VrrpInstance, version: int) -> float:
@@ -269,7 +258,7 @@ def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -
     Those are the other interfaces on which the instance has tracked addresses or routes.
     """
     yield from (Tracked(*tracker) for tracker in trackers_of(instance, group, config))
-    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    addresses = instance.all_addresses
     needed = [address.interface for address in addresses if address.is_tracked]
     needed += [route.interface for route in instance.virtual_routes if route.is_tracked]
     for interface in dict.fromkeys(needed):
@@ -284,7 +273,7 @@ def has_all_services(config: Config) -> bool:
     """
     vrrp_addresses: set[Address] = set()
     for instance in config.vrrp_instances.values():
-        lines = (*instance.virtual_addresses, *instance.excluded_addresses)
+        lines = instance.all_addresses
         vrrp_addresses.update(line.address for line in lines)
     if not vrrp_addresses:
         return False

@@ -63,7 +63,8 @@ class Side:
             f"virtual_router_id {self.number}",
             f"priority {self.priority}",
         ]
-        lines += [self.more, f"authentication {{;auth_type PASS;auth_pass {self.password};}}"]
+        lines += [self.more]
+        lines += [f"authentication {{;auth_type PASS;auth_pass {self.password};}}"] if self.password else []
         lines += [f"unicast_src_ip {self.source}"] if self.source else []
         lines += [f"unicast_peer {{;{self.peer};}}"] if self.peer else []
         lines += [f"virtual_ipaddress {{;{ADDRESS}/24 dev eth0;}}"]
@@ -92,6 +93,14 @@ def unicast(sides: list[Side], network: int = 0) -> None:
 
 def nothing(random, sides):
     return set()
+
+
+def strict_mode(random, sides):
+    accepts = random.random() < 0.5
+    for side in sides:
+        side.source = side.peer = side.password = ""  # strict mode has neither unicast nor passwords
+        side.more = "version 3;strict_mode on" + ";accept" * accepts
+    return set() if accepts else {"vrrp_no_accept"}
 
 
 def dead_application(random, sides):
@@ -150,7 +159,7 @@ def other_settings(random, sides):
 
 FAULTS = (
     dead_application, filtered_adverts, wrong_peer, wrong_password, wrong_interface, dead_application,
-    other_settings, filtered_port, nothing,
+    other_settings, filtered_port, nothing, strict_mode,
 )  # fmt: skip
 
 

@@ -100,7 +100,7 @@ class VrrpBridge:
         self._loopback_vips: list[Address] = []  # that the bridge puts on loopback
         self._configured: set[Address] = set()  # the addresses of all instances
         for instance in instances:
-            addresses = [line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses)]
+            addresses = [line.address for line in instance.all_addresses]
             self._configured.update(addresses)
             active = [address for address in addresses if interfaces_of.get(address, set()) - {LOOPBACK}]
             if active or instance.name in masters:

@@ -137,6 +137,6 @@ def configured_facts(config: Config) -> set[str]:
     names |= {f"track_file {name}" for name in config.track_files}
     names |= {f"vrrp_track_process {name}" for name in config.vrrp_processes}
     for instance in config.vrrp_instances.values():
-        for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+        for line in instance.all_addresses:
             names.add(f"address {line.address}")
     return names

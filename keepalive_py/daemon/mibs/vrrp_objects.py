@@ -136,7 +136,7 @@ INSTANCES: Final[Columns[Instance]] = {
     25: (STRING, lambda row: _command(row.block.notify_stop)),
     26: (STRING, lambda row: _command(row.block.notify)),
     # Accept mode is a feature of version 3, so version 2 gets neither true nor false.
-    27: (INTEGER, lambda row: 0 if row.router.version == 2 else truth(row.block.accept)),
+    27: (INTEGER, lambda row: 0 if row.router.version == 2 else truth(row.accept_mode)),
     28: (INTEGER, lambda row: truth(row.block.promote_secondaries)),
     29: (INTEGER, lambda _: FALSE),  # links are never polled
     30: (INTEGER, lambda row: row.router.version),
@@ -185,7 +185,7 @@ def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
 
 def _addresses(instance: Instance, links: Links) -> Iterator[AddressRow]:
     block = instance.block
-    lines = (*block.virtual_addresses, *block.excluded_addresses)
+    lines = block.all_addresses
     # The VRRP process lists the interface of each address in this same order.
     for number, (line, name) in enumerate(zip(lines, instance.status["address_interfaces"], strict=False)):
         yield AddressRow(line, links.get(name, {}), is_advertised=number < len(block.virtual_addresses))

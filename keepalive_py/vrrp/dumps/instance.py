@@ -14,7 +14,7 @@ from keepalive_py.config.blocks.vrrp.options import SCOPES
 from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.config.vrrp_consistency import first_set
+from keepalive_py.config.vrrp_consistency import accepts_packets, first_set
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.protocol.settings import RouterSettings, Tracked
@@ -36,6 +36,11 @@ class Instance:
         return bool(self.status["state"] == "MASTER")
 
     @property
+    def accept_mode(self) -> bool:
+        """Whether its master accepts packets. As in keepalived, an owner shows its ignored `no_accept`."""
+        return self.block.accept and accepts_packets(self.block, self.defs)
+
+    @property
     def sends_mail(self) -> bool:
         return bool(first_set(self.block.smtp_alert, self.defs.smtp_alert_vrrp, self.defs.smtp_alert, False))
 
@@ -53,7 +58,7 @@ class Instance:
 
     def addresses(self) -> tuple[list[str], list[str]]:
         """Return the texts of the advertised addresses, and those of `virtual_ipaddress_excluded`."""
-        every = (*self.block.virtual_addresses, *self.block.excluded_addresses)
+        every = self.block.all_addresses
         # The VRRP process reports the interface of each address. During a reload, their numbers may differ.
         texts = [self._address(*pair) for pair in zip(every, self.status["address_interfaces"], strict=False)]
         return texts[: len(self.block.virtual_addresses)], texts[len(self.block.virtual_addresses) :]

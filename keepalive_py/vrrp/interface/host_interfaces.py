@@ -102,9 +102,7 @@ class HostInterfaces:
         self.masters.update((instance.name, instance) for instance in instances if instance.name in names)
         writer.rename_instances(renamed)
         self._virtual_addresses = {
-            value.address.packed
-            for instance in instances
-            for value in (*instance.virtual_addresses, *instance.excluded_addresses)
+            value.address.packed for instance in instances for value in instance.all_addresses
         }
         self._static_addresses = {value.address.packed for value in settings.static_addresses}
         self._source_addresses = {

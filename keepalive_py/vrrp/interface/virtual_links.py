@@ -252,7 +252,7 @@ def _is_on_virtual_link(instance: VrrpInstance, address: VirtualAddress | None) 
 
 def _attachments(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
     """Return where the instance needs an interface of its own."""
-    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    addresses = instance.all_addresses
     # None stands for the instance itself. The result is a dictionary only to have an ordered set.
     users = (None, *(address for address in addresses if address.use_vmac or instance.use_vmac_addr))
     return dict.fromkeys(

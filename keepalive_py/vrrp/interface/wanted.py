@@ -149,7 +149,7 @@ class Layout:
         )
         self._add_owner(STATIC, static, (*settings.static_routes, *settings.static_rules))
         for instance in settings.instances:
-            values = (*instance.virtual_addresses, *instance.excluded_addresses)
+            values = instance.all_addresses
             addresses = ((plan.interface_of(instance, value), value) for value in values)
             self._add_owner(instance.name, addresses, (*instance.virtual_routes, *instance.virtual_rules))
 

@@ -84,7 +84,7 @@ class RouterHost:
         with port.attempt("gratuitous ARP"):
             self._interfaces.send_gratuitous(instance, repeat)
         if self.logs_details:
-            for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+            for line in instance.all_addresses:
                 kind = "gratuitous ARP" if line.address.version == 4 else "unsolicited Neighbour Advert"
                 text = f"Sending {kind} on {line.interface or instance.interface} for {line.address}"
                 log.info(text, instance=router.settings.name, address=str(line.address))

@@ -114,7 +114,7 @@ def details(port: Port, speaker: Speaker, interfaces: HostInterfaces) -> Mapping
     backup = port.router.as_backup
     plan = interfaces.writer.plan
     effect = speaker.effect_on(port)  # of all its trackers
-    addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    addresses = instance.all_addresses
     return {
         "total_priority": effect.total,  # before it is limited to 1..254
         "last_error": port.last_error,

@@ -454,7 +454,8 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         Switch(),
         default=None,
         default_text="that of vrrp_strict",
-        doc="Follow the RFC strictly: no authentication, and packets to the virtual addresses are dropped.",
+        doc="Follow the RFC strictly: no authentication, and packets to the virtual addresses are dropped,"
+        " unless version 3 has `accept`.",
     )
     skip_check_adv_addr: bool | None = keyword(
         "skip_check_adv_addr",
@@ -519,6 +520,11 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     # The fields and extra keywords that the block sets explicitly.
     written: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     where: Span | None = field(default=None, compare=False)
+
+    @property
+    def all_addresses(self) -> tuple[VirtualAddress, ...]:
+        """The addresses that its master has: those in the adverts, and then the excluded ones."""
+        return (*self.virtual_addresses, *self.excluded_addresses)
 
     @property
     def is_complete(self) -> bool:

@@ -21,7 +21,7 @@ def used_interfaces(config: Config) -> Iterator[tuple[str, str]]:
         title = f"vrrp_instance {instance.name}"
         yield instance.interface, title
         yield instance.vrf or "", f"{title}, vrf"
-        for entry in (*instance.virtual_addresses, *instance.excluded_addresses):
+        for entry in instance.all_addresses:
             yield entry.interface or "", f"{title}, address {entry.address}"
         for route in instance.virtual_routes:
             yield route.interface or "", f"{title}, route {route.text}"
