@@ -15,7 +15,7 @@ import gc
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from keepalive_py import dataclasses
 from keepalive_py.cli.output import print_diagnostics
@@ -31,6 +31,7 @@ from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
 from keepalive_py.net import AUTO, IPVS, NFTABLES
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk, forked, identity, late_imports, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.background import Starter, leave_starter
@@ -156,11 +157,11 @@ def with_absolute_paths(options: Options) -> Options:
     files."""
     if options.foreground:
         return options
-    absolute = {}
+    absolute: dict[str, Any] = {}
     for name in ("config_file", "extra_file", "template", "values", "state_directory"):
         path = getattr(options, name)
         if path:
-            absolute[name] = os.path.abspath(path)
+            absolute[name] = absolute_path(path)
     return dataclasses.replace(options, **absolute)
 
 
@@ -294,7 +295,7 @@ def with_free_control_socket(options: Options, files: Paths) -> Paths:
     may_move = options.control is None and options.pid_file  # the options name a pid file, but no socket
     if may_move and files.control and find_listener(files.control) is not None:
         log.info(f"Another daemon has {files.control}: using {files.pid}.sock")
-        return dataclasses.replace(files, control=os.path.abspath(f"{files.pid}.sock"))
+        return dataclasses.replace(files, control=absolute_path(f"{files.pid}.sock"))
     return files
 
 

@@ -71,6 +71,7 @@ from keepalive_py.plan.selection import Selector
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.vrrp.component import VrrpComponent
@@ -432,7 +433,7 @@ class ControlBackend:
 def config_source(options: Options) -> Json:
     """Return the options with which another program reads the same configuration."""
     files = {name: getattr(options, name) for name in ("config_file", "extra_file", "template", "values")}
-    absolute = {name: path and os.path.abspath(path) for name, path in files.items()}
+    absolute = {name: path and absolute_path(path) for name, path in files.items()}
     return {**absolute, "config_id": options.config_id, "namespace": options.namespace}
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import shlex
 from collections.abc import Iterator
 from functools import partial
@@ -23,6 +22,7 @@ from keepalive_py.daemon.reload import generations
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.problem import Problem
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk, log
 from keepalive_py.system.atomic_write import remove_drafts
 from keepalive_py.system.conditions import next_pause
@@ -68,7 +68,7 @@ class StoredData(Component):
         self._state = state
         self._history = history
         self._retries: asyncio.Task[None] | None = None
-        self._owner = Owner(os.path.abspath(control) if control else "", state.path)
+        self._owner = Owner(absolute_path(control) if control else "", state.path)
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
         self._unreadable: dict[str, list[UnreadableFile]] = {}  # by directory, at its last listing

@@ -23,6 +23,7 @@ from keepalive_py import dataclasses
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk
 from keepalive_py.system.accounts import Account, account
 
@@ -251,14 +252,14 @@ def named_files(arguments: Iterable[str]) -> Iterator[str]:
 def find_command(command: str) -> tuple[str | None, tuple[str, ...]]:
     """Return the path of a command, searched in PATH unless it has a slash, and log lines."""
     if "/" in command:
-        return os.path.abspath(command), ()
+        return absolute_path(command), ()
     for directory in os.environ.get("PATH", DEFAULT_PATH).split(":"):
         path = os.path.join(directory or ".", command)
         if os.path.isfile(path) and os.access(path, os.X_OK):
             text = (
                 f"WARNING - script `{command}` resolved by path search to `{path}`. Please specify full path."
             )
-            return os.path.abspath(path), (text,)
+            return absolute_path(path), (text,)
     return None, (f"Cannot find script {command} in path - disabling",)
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 from typing import Final
 
+from keepalive_py.sources.paths import absolute_path, path_names
+
 __all__ = ["DirectoryEntry", "path_entries"]
 
 DirectoryEntry = tuple[str, str]  # a directory without symbolic links in its path, and a name in it
@@ -20,7 +22,7 @@ def path_entries(path: str) -> frozenset[DirectoryEntry]:
     entries: set[DirectoryEntry] = set()
     directory = "/"
     # A stack with the next name on top. The names of a link's target are pushed onto it.
-    remaining = _reversed_names(os.path.abspath(path))
+    remaining = path_names(absolute_path(path))[::-1]
     links = 0
     while remaining:
         name = remaining.pop()
@@ -32,16 +34,12 @@ def path_entries(path: str) -> frozenset[DirectoryEntry]:
             links += 1
             entries.add((directory, name))
             directory = "/" if target.startswith("/") else directory
-            remaining += _reversed_names(target)
+            remaining += path_names(target)[::-1]
         elif remaining and os.path.isdir(os.path.join(directory, name)):
             directory = os.path.join(directory, name)
         else:
             return frozenset(entries | {(directory, name)})
     return frozenset(entries)
-
-
-def _reversed_names(path: str) -> list[str]:
-    return [name for name in reversed(path.split("/")) if name not in ("", ".")]
 
 
 def _link_target(path: str) -> str | None:

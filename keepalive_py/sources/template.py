@@ -33,6 +33,7 @@ from jinja2.sandbox import ImmutableSandboxedEnvironment
 
 from keepalive_py.config.keywords.teams import NAME
 from keepalive_py.sources import empty_values
+from keepalive_py.sources.paths import tidy_path
 from keepalive_py.sources.quoting import FILTERS
 from keepalive_py.sources.registered import ALLOW_EMPTY, Pools, is_empty_used
 from keepalive_py.sources.rendered import Rendered, SourceLine, TemplateError, name_of
@@ -215,7 +216,7 @@ class _RecordingLoader(jinja2.FileSystemLoader):
         self.renderer = renderer
 
     def get_source(self, environment: jinja2.Environment, template: str) -> Any:
-        path = os.path.normpath(os.path.join(self.searchpath[0], *split_template_path(template)))
+        path = tidy_path(os.path.join(self.searchpath[0], *split_template_path(template)))
         if not exists(path):
             raise jinja2.TemplateNotFound(template)
         if path not in self.renderer.files:

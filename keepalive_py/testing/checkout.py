@@ -23,6 +23,7 @@ from keepalive_py.daemon.reload.loading import main_directory, node_of
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import SUFFIXES, find_template
 from keepalive_py.system.state_directory import state_directory
@@ -48,7 +49,7 @@ class Checkout(CheckoutFiles):
     """
 
     def __init__(self, home: Path, *, reaches: bool = False) -> None:
-        super().__init__(os.path.abspath(home), reaches=reaches)
+        super().__init__(absolute_path(home), reaches=reaches)
         self._home = home
         self._texts: dict[str, str] = {}  # by path: a text that is read instead of the main file
 

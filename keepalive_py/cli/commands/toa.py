@@ -43,6 +43,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.kernel.namespaces import run_in_new
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system.state_directory import StateDirectory
 
 DEFAULT: Final = ToaModule(name="toa")
@@ -156,7 +157,7 @@ def _with_arguments(args: argparse.Namespace, module: ToaModule) -> ToaModule:
     if args.flavour:
         changes["flavour"] = args.flavour
     if getattr(args, "file", None):
-        changes["module_source"] = Source(SourceKind.FILE, os.path.abspath(args.file))
+        changes["module_source"] = Source(SourceKind.FILE, absolute_path(args.file))
     if getattr(args, "parameter", None):
         changes["parameters"] = tuple(args.parameter)
     layouts = getattr(args, "layout", None)

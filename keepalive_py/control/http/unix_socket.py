@@ -21,6 +21,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.http.errors import ApiError, ErrorFunction, unavailable
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk, late_imports, log
 from keepalive_py.system.accounts import group_id
 from keepalive_py.system.conditions import Condition
@@ -224,7 +225,7 @@ async def refuse(channel: socket.socket, error: ApiError) -> bool:
 def listen(path: str) -> socket.socket:
     """Return a listening socket to which only the owner can connect. Create its directory if it is missing.
     Raises OSError, also if another daemon listens there."""
-    make_directory(os.path.dirname(os.path.abspath(path)))
+    make_directory(os.path.dirname(absolute_path(path)))
     remove_stale(path)
     channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
     before = os.umask(0o177)  # chmod() after bind() would leave other users a moment to connect
@@ -245,7 +246,7 @@ def admit_group(path: str, name: str) -> None:
         number = group_id(name)
     except KeyError:
         raise KeepaliveError("there is no such group") from None
-    directory = os.path.dirname(os.path.abspath(path))
+    directory = os.path.dirname(absolute_path(path))
     # Open the directory to the group only if it has the mode that `make_directory` gives it.
     if stat.S_IMODE(os.stat(directory).st_mode) == PRIVATE_DIRECTORY:
         os.chown(directory, -1, number)

@@ -40,6 +40,7 @@ from watchdog.events import FileSystemEvent, FileSystemEventHandler
 from watchdog.observers import Observer
 from watchdog.observers.api import BaseObserver, ObservedWatch
 
+from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.daemon.reload.file_signatures import (
     DELETED,
     DirectoryId,
@@ -52,6 +53,7 @@ from keepalive_py.daemon.reload.file_signatures import (
     read_signature,
 )
 from keepalive_py.daemon.reload.watch_delays import MissingFiles, OpenWriters
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk, log
 
 SETTLE_TIME = 0.5  # seconds without an event before the files are looked at
@@ -160,14 +162,14 @@ class FileWatch:
         changed since then may have been read half-written. `files` are the files of that reading, so one that
         is missing now counts as a change. With `read` 0, the times of the files are not tested.
         """
-        absolute = tuple(dict.fromkeys(map(os.path.abspath, patterns)))
+        absolute = tuple(dict.fromkeys(absolute_path(pattern, quote=escaped) for pattern in patterns))
         self._queue_job("configure", partial(self._configure, absolute, read, tuple(files))).wait()
 
     def on_applied(self, files: Iterable[str]) -> None:
         """Note that a configuration with these files runs now. If one of them vanishes, the reload waits for
         its return. The same holds for all other watched files that existed at the reading, such as scripts.
         """
-        running = set(map(os.path.abspath, files))
+        running = set(map(absolute_path, files))
 
         def remember() -> None:
             present = {path for path, identity in self._baseline.items() if identity is not None}
@@ -281,7 +283,7 @@ class FileWatch:
                 self._baseline |= self._marks[pattern]
             elif read_began_at:
                 self._baseline |= changed_since(pattern, read_began_at)
-        self._baseline |= {os.path.abspath(path): DELETED for path in files if read_identity(path) is None}
+        self._baseline |= {absolute_path(path): DELETED for path in files if read_identity(path) is None}
 
     def _debounce_if_changed(self) -> None:
         if self._differs(read_signature(self._patterns)):

@@ -66,6 +66,7 @@ from keepalive_py.problem import Severity as Urgency
 from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, SnapshotSource
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem, exposure
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake, name_of
 from keepalive_py.system import disk
@@ -383,7 +384,7 @@ def main_of(options: Options, source: Source) -> str:
 def main_directory(options: Options) -> str:
     """Return the directory in which relative includes start."""
     main = options.config_file if options.template is None else name_of(options.template, options.values)
-    return os.path.dirname(os.path.abspath(main))
+    return os.path.dirname(absolute_path(main))
 
 
 def unread_side_file(options: Options, files: Iterable[str]) -> Iterator[str]:
@@ -392,7 +393,7 @@ def unread_side_file(options: Options, files: Iterable[str]) -> Iterator[str]:
     """
     if options.values is None or options.extra_file is not None:
         return
-    path = os.path.join(os.path.dirname(os.path.abspath(options.values)), SIDE_FILE)
+    path = os.path.join(os.path.dirname(absolute_path(options.values)), SIDE_FILE)
     with disk.using(path):
         is_unread = os.path.isfile(path) and os.path.realpath(path) not in map(os.path.realpath, files)
     if is_unread and os.path.dirname(path) != main_directory(options):

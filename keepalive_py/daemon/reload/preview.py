@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any, Final
 
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import PendingReload, Validation, new_warnings
+from keepalive_py.sources.paths import absolute_path
 
 __all__ = ["MAX_SHOWN", "describe", "pending_json"]
 
@@ -24,7 +24,7 @@ def describe(running: LoadedConfig | None, new: LoadedConfig, verdict: Validatio
     changes = diff(running.config, new.config) if running and running.config and new.config else ()
     return {
         "digest": new.capture.digest,
-        "files": list(map(os.path.abspath, new.files)),
+        "files": list(map(absolute_path, new.files)),
         "diagnostics": [as_json(diagnostic) for diagnostic in new.diagnostics[:MAX_SHOWN]],
         "warnings": new_warnings(running, new)[:MAX_SHOWN],
         # A reload that only removes too much is shown as waiting for a confirmation, and not as refused.

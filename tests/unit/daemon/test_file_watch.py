@@ -76,6 +76,29 @@ async def test_a_file_that_is_renamed_into_place_is_told(watched: Watched, file:
         await watched.change()
 
 
+async def test_a_file_above_the_target_of_a_link_is_told(
+    watched: Watched, file: Path, tmp_path: Path
+) -> None:
+    (tmp_path / "lb1").mkdir()
+    (tmp_path / "etc").mkdir()
+    (tmp_path / "etc/link").symlink_to("../lb1")
+    watched.watch.configure([f"{tmp_path}/etc/link/../{file.name}"])
+
+    file.write_text("two\n\n")
+
+    await watched.change()
+
+
+async def test_the_working_directory_is_no_pattern(watched: Watched, tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "lb[1]").mkdir()
+    monkeypatch.chdir(tmp_path / "lb[1]")
+    watched.watch.configure(["*.conf"])
+
+    Path("new.conf").write_text("one\n")
+
+    await watched.change()
+
+
 async def test_a_file_that_goes_and_returns_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 

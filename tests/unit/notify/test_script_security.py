@@ -50,6 +50,18 @@ def test_a_script_is_run_by_its_real_path(directory: Path) -> None:
     assert vetted.script.command == f"{link} a b"
 
 
+def test_a_script_is_found_above_the_target_of_a_link(directory: Path) -> None:
+    (directory / "checkout/lb1").mkdir(parents=True)
+    (directory / "etc").symlink_to("checkout/lb1")
+    meant = made(directory / "checkout/check.sh")
+    made(directory / "check.sh")
+
+    vetted = vet(script(directory / "etc/../check.sh"), ScriptPolicy(NOBODY))
+
+    assert vetted.script is not None
+    assert vetted.script.argv == (str(meant),)
+
+
 def test_use_symlink_paths_keeps_the_path_as_written(directory: Path) -> None:
     target = made(directory / "real.sh")
     link = directory / "link.sh"
