@@ -24,6 +24,7 @@ from typing import Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import Toa
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
@@ -37,7 +38,7 @@ from keepalive_py.health.reload import identity
 from keepalive_py.kernel import modules
 from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.net import DPVS, IPVS, MEMORY, NFTABLES, Family, family_of
-from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
+from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, allocate
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
@@ -107,7 +108,7 @@ def _has_sync_daemon(config: Config) -> bool:
 
 def _is_direct(vs: VirtualServer) -> bool:
     """Return whether any of its servers uses DR or TUN."""
-    return any(rs.forwarding not in OWN_PORT for rs in vs.real_servers)
+    return any(rs.forwarding not in TRANSLATED for rs in vs.real_servers)
 
 
 def _nat64_services(config: Config) -> Iterator[str]:

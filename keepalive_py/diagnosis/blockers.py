@@ -14,11 +14,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted
 from keepalive_py.dataplane.interface import StepError
-from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
+from keepalive_py.diagnosis.services import ManagedAddresses, Server, Service
 from keepalive_py.kernel.listeners import Listener
 from keepalive_py.net import Address, Family, Protocol, family_of
 from keepalive_py.node.addresses import Fitness

@@ -18,9 +18,10 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding
 from keepalive_py.diagnosis.report import Finding, Step, passed, untested
-from keepalive_py.diagnosis.services import TRANSLATED, Server, Service
+from keepalive_py.diagnosis.services import Server, Service
 from keepalive_py.diagnosis.watch import SYN_REPEAT_MARGIN, Connection
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.table import ServiceEntry

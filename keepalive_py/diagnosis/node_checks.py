@@ -24,6 +24,7 @@ from functools import cache
 from itertools import islice
 from typing import Final
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import (
@@ -37,7 +38,7 @@ from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
 from keepalive_py.diagnosis.host import sysctl_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
-from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
+from keepalive_py.diagnosis.services import ManagedAddresses, Server, Service
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
 from keepalive_py.kernel.host_network import Host, Route

@@ -33,13 +33,14 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.host import full_conntrack
 from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link
 from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
-from keepalive_py.diagnosis.services import TRANSLATED, Server, Service
+from keepalive_py.diagnosis.services import Server, Service
 from keepalive_py.kernel.host_network import Route
 from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.problem import Problem, Severity

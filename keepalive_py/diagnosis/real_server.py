@@ -14,6 +14,7 @@ import shlex
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.fullnat.sysctl import link_setting
@@ -28,7 +29,7 @@ from keepalive_py.diagnosis.node_checks import (
 )
 from keepalive_py.diagnosis.path_checks import ARP_REMEDY, tunnel_command, tunnel_device
 from keepalive_py.diagnosis.report import Finding, Outcome, Report, Step, failed, passed, untested
-from keepalive_py.diagnosis.services import TRANSLATED, Server
+from keepalive_py.diagnosis.services import Server
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_rules import Change
 from keepalive_py.kernel.host_network import Host, Link

@@ -20,6 +20,7 @@ import contextlib
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.dataplane.flows import as_in
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.diagnosis.half_open import HalfOpenTracker
@@ -27,7 +28,6 @@ from keepalive_py.kernel.codecs.nft_frame import Kind, decode_endpoint, kind_of
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import IPVS, Endpoint, Protocol
-from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.kernel import has_kernel_fullnat
@@ -163,13 +163,13 @@ def _ipvs_suspects(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
 
 
 def _gets_clients(table: Table, member: Member) -> bool:
-    """Return whether the table has the server with a port, a weight, and NAT or FULLNAT (OWN_PORT).
+    """Return whether the table has the server with a port, a weight, and NAT or FULLNAT (TRANSLATED).
 
     With other methods the server's answers bypass this node, so its resets are not counted.
     """
     key, server = member
     destination = table[key].destinations.get(server) if key in table and server.port else None
-    return destination is not None and destination.weight > 0 and destination.forwarding in OWN_PORT
+    return destination is not None and destination.weight > 0 and destination.forwarding in TRANSLATED
 
 
 def _are_refusals(before: Counters, after: Counters, server: Endpoint) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.virtual_server import SorryServer
@@ -14,8 +14,6 @@ from keepalive_py.plan.desired import local_addresses, place_in, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import server_place
-
-TRANSLATED: Final = (Forwarding.NAT, Forwarding.FNAT)
 
 
 class Server(NamedTuple):

@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted, forwards_from, link_setting
@@ -35,7 +36,7 @@ from keepalive_py.diagnosis.firewall import Packet
 from keepalive_py.diagnosis.host import full_conntrack, rp_filter_drops, sysctl_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, accepting_command, icmp_accepting_command
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed
-from keepalive_py.diagnosis.services import TRANSLATED, Server
+from keepalive_py.diagnosis.services import Server
 from keepalive_py.diagnosis.trace_reader import TraceReader
 from keepalive_py.diagnosis.watch import Connection, is_held_back
 from keepalive_py.kernel.codecs.nft_rules import Change, Table, rule_name

@@ -39,7 +39,6 @@ from keepalive_py.health.override import Overrides
 from keepalive_py.health.quorum import update_quorum
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 from keepalive_py.health.verdict import HOST_IS_GONE, Reason
-from keepalive_py.net import Protocol
 
 
 def on_down(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
@@ -59,7 +58,7 @@ def begin_finishing(service: ServiceState, server: ServerState, now: float) -> N
     The server may be shutting down gracefully before the pool's source (`rs.source`, such as DNS) has removed
     it. `finishing_since` is reset by `on_up`, or by the daemon when the connections have ended.
     """
-    if server.rs.source and service.vs.protocol is not Protocol.UDP and not server.rs.inhibit_on_failure:
+    if server.rs.source and not service.is_udp and not server.rs.inhibit_on_failure:
         server.finishing_since = now
 
 

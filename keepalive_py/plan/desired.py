@@ -40,6 +40,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.virtual_server import SorryServer
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import (
     Config,
     Forwarding,
@@ -78,7 +79,6 @@ MAGLEV: Final = "mh"  # scheduler
 # The dataplanes that never choose a server with weight 0.
 SKIP_UNUSABLE: Final = (NFTABLES, DPVS)
 HOST_NETMASK: Final = MappingProxyType({Family.INET: 0xFFFFFFFF, Family.INET6: 128})
-OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})  # these methods can translate the port
 
 LocalAddresses = dict[Address, str]  # address: interface or ""
 # The scheduler and its flags; timeout, granularity and engine of persistence.
@@ -289,7 +289,7 @@ def place_in(slot: Slot, endpoint: Endpoint, forwarding: Forwarding) -> Endpoint
         return endpoint
     if forwarding is not Forwarding.TUN and family_of(endpoint.address) is not slot.service.key.family:
         return None
-    if slot.port is None or forwarding in OWN_PORT or slot.port == endpoint.port:
+    if slot.port is None or forwarding in TRANSLATED or slot.port == endpoint.port:
         return endpoint
     return Endpoint(endpoint.address, slot.port)
 
@@ -332,10 +332,7 @@ def marked_servers(config: Config, marks: FwmarkAllocation = NO_MARKS) -> dict[S
 
 def local_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:
     """Return the source addresses for FULLNAT: those of the local_address_group, with their interfaces."""
-    has_fullnat = vs.local_address_group is not None and any(
-        rs.forwarding is Forwarding.FNAT for rs in vs.real_servers
-    )
-    return _group_addresses(vs, config) if has_fullnat else {}
+    return _group_addresses(vs, config) if vs.has_fullnat else {}
 
 
 def _group_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:

@@ -125,9 +125,7 @@ def is_server(vs: VirtualServer, endpoint: Endpoint, text: str) -> bool:
         return False
     if "]:none:" in wanted.name:  # the log's spelling for the server of a firewall mark
         return rs_name(vs, endpoint) == wanted.name
-    # `protocol` means nothing for a firewall mark, or for a group of nothing but marks (`only_marks`).
-    has_protocol = not vs.only_marks and vs.fwmark is None
-    return wanted.protocol is None or (has_protocol and wanted.protocol is vs.protocol)
+    return wanted.protocol is None or (vs.has_protocol and wanted.protocol is vs.protocol)
 
 
 def is_endpoint(endpoint: Endpoint, wanted: ParsedName) -> bool:

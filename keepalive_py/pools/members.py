@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
-from keepalive_py.config.keywords.forwarding import Forwarding
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import CheckConfig, Config, NetworkCheckConfig, RealServer, VirtualServer
 from keepalive_py.dataclasses import fields, replace
 from keepalive_py.net import Endpoint
@@ -32,7 +32,6 @@ __all__ = [
     "with_servers",
 ]
 
-PORT_CHANGING: Final = (Forwarding.NAT, Forwarding.FNAT)
 SERVER_FIELDS: Final = tuple(field.name for field in fields(RealServer))
 
 
@@ -64,7 +63,7 @@ def source_of(pool: DnsPool) -> str:
 
 def can_have(pool: DnsPool, endpoint: Endpoint) -> bool:
     """Return whether a real server with this endpoint could be a member of the pool."""
-    is_any_port = pool.has_srv_records and pool.forwarding in PORT_CHANGING
+    is_any_port = pool.has_srv_records and pool.forwarding in TRANSLATED
     return pool.allows(endpoint.address) and (is_any_port or endpoint.port == pool.endpoint.port)
 
 
@@ -73,7 +72,7 @@ def destination_of(pool: DnsPool, member: Member) -> Endpoint:
 
     The port of an SRV record applies only if the forwarding method can change ports.
     """
-    has_own_port = pool.has_srv_records and pool.forwarding in PORT_CHANGING
+    has_own_port = pool.has_srv_records and pool.forwarding in TRANSLATED
     return member.endpoint if has_own_port else Endpoint(member.endpoint.address, pool.endpoint.port)
 
 

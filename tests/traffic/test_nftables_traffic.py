@@ -98,6 +98,16 @@ def test_persistence_ends_after_its_timeout(chain):
     assert chain.shares(1) == {"b": 1}
 
 
+def test_the_sorry_server_of_an_empty_pool_sees_a_local_address(chain):
+    settings = "lvs_sched rr\nlvs_method FNAT\nprotocol TCP\nladdr_group_name pool4\nallow_empty"
+    sorry = f"sorry_server {SERVERS['c'][4]} {PORT}"
+    chain.run(f"virtual_server {VIP[4]} 80 {{\n{settings}\n{sorry}\n}}\n")
+
+    with chain.connect() as connection:
+        name, source, _ = ask(connection)
+        assert (name, source != connection.getsockname()[0]) == ("c", True)
+
+
 @versions
 def test_the_flows_of_a_dead_server_end_and_the_sorry_server_follows_the_last(chain, version):
     sorry, vip = f"sorry_server {SERVERS['c'][version]} {PORT}", VIP[version]

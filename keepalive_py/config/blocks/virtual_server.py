@@ -468,6 +468,22 @@ class VirtualServer(
         return self.fwmark is None and not self.only_marks
 
     @property
+    def methods(self) -> set[Forwarding]:
+        """The forwarding methods of its real servers, or that of the sorry server while it has none."""
+        return {server.forwarding for server in self._pool_or_sorry_server}
+
+    @property
+    def has_fullnat(self) -> bool:
+        """Whether its servers see a local address in place of the client's."""
+        return self.local_address_group is not None and any(
+            server.forwarding is Forwarding.FNAT for server in self._pool_or_sorry_server
+        )
+
+    @property
+    def _pool_or_sorry_server(self) -> Iterable[RealServer | SorryServer]:
+        return self.real_servers if self.real_servers or self.sorry_server is None else (self.sorry_server,)
+
+    @property
     def primaries(self) -> Iterator[RealServer]:
         return (rs for rs in self.real_servers if not rs.is_backup)
 

@@ -26,7 +26,7 @@ from keepalive_py.config.blocks.virtual_server import DEFAULT_PERSISTENCE, Sorry
 from keepalive_py.config.blocks.virtual_server_group import LocalAddressGroup, VirtualServerGroup
 from keepalive_py.config.keywords.clients import resolve_clients
 from keepalive_py.config.keywords.failover import check_failover
-from keepalive_py.config.keywords.forwarding import Forwarding, Tunnel
+from keepalive_py.config.keywords.forwarding import TRANSLATED, Forwarding, Tunnel
 from keepalive_py.config.keywords.fullnat import bind_checks_to_local_addresses, resolve_local_addresses
 from keepalive_py.config.keywords.service_flags import SchedulerFlag
 from keepalive_py.config.language.diagnostics import Severity
@@ -37,7 +37,6 @@ from keepalive_py.net import Endpoint, Family, Protocol
 
 __all__ = ["BuildContext", "build_virtual_server"]
 
-NAT_METHODS: Final = (Forwarding.NAT, Forwarding.FNAT)  # methods that can change the port
 NAT64_NEEDS: Final = "NAT64 needs FNAT, `--dataplane dpvs` and a `dpvs { }` block"
 
 
@@ -349,7 +348,7 @@ def _repair_port(
     - Otherwise the server gets the port of the service, if it has no port or uses DR or TUN.
     """
     port = server.endpoint.port
-    can_change = server.forwarding in NAT_METHODS
+    can_change = server.forwarding in TRANSLATED
     if group is not None:
         ports = {member.port for member in group.members if member.addresses}
         is_fixed_port = not can_change and port != 0
@@ -446,7 +445,7 @@ def _sorry_port(draft: Draft, port: int, forwarding: Forwarding, group: VirtualS
     service = draft.head.endpoint
     if port == 0:
         return service.port if service else 0
-    if forwarding in NAT_METHODS or (service and service.port == port):
+    if forwarding in TRANSLATED or (service and service.port == port):
         return port
     if group is not None and all(member.port == port for member in group.members if member.addresses):
         return 0  # no mistake: with DR or TUN, the server gets the port of each member anyway

@@ -25,6 +25,10 @@ class Forwarding(enum.Enum):
     FNAT = "FNAT"
 
 
+# The methods that rewrite a packet's destination. They can change its port, and replies pass this node.
+TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
+
+
 class TunnelType(enum.IntEnum):
     """IP_VS_CONN_F_TUNNEL_TYPE_* of linux/ip_vs.h."""
 

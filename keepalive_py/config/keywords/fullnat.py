@@ -174,10 +174,15 @@ def resolve_local_addresses(
                 "the source address is chosen per virtual server, not per real server",
                 may_recur=True,
             )
-    elif group is not None:
+    elif group is not None and not _has_only_fullnat_sorry_server(draft):
         summary = "no real server is FNAT: its local addresses are not used"
         draft.warn("local-addresses-unused", summary, field="local_address_group")
     return group
+
+
+def _has_only_fullnat_sorry_server(draft: Draft) -> bool:
+    sorry = draft.values["sorry_server"]
+    return not draft.values["real_servers"] and sorry is not None and sorry.forwarding is Forwarding.FNAT
 
 
 def _find_group(draft: Draft, groups: Mapping[str, LocalAddressGroup]) -> LocalAddressGroup | None:

@@ -155,7 +155,7 @@ def _unbound_sources(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 
 def _udp_unchecked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    if vs.protocol is not Protocol.UDP or vs.fwmark is not None:
+    if vs.protocol is not Protocol.UDP or not vs.has_protocol:
         return
     for rs in vs.real_servers:
         # OVER_UDP: the check sends datagrams. TESTS_UDP: it suits UDP anyway, as a script does.
@@ -323,9 +323,9 @@ def _uneven_across_services(config: Config) -> Iterator[Diagnostic]:
 def _same_service_twice(config: Config) -> Iterator[Diagnostic]:
     seen: dict[object, VirtualServer] = {}
     for vs in config.virtual_servers:
-        if vs.endpoint is None and vs.fwmark is None:  # its addresses are in a virtual_server_group
+        if vs.group is not None:  # its addresses are in a virtual_server_group
             continue
-        identity = (vs.endpoint, vs.fwmark, vs.family, vs.protocol if vs.endpoint else None)
+        identity = vs.identity
         if identity in seen:
             first = seen[identity].where
             summary = "the same virtual server"

@@ -8,6 +8,7 @@ from collections.abc import Collection
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.kernel.host_network import Host
@@ -24,7 +25,6 @@ __all__ = ["NatRoutes"]
 POLL_INTERVAL: Final = 0.5  # s; a client repeats its SYN after 1 s
 WATCH_TIME: Final = 180.0  # s; Linux repeats a SYN for 127 s
 FLUSH_SETTING: Final = "/proc/sys/net/ipv4/route/flush"
-TRANSLATING: Final = (Forwarding.NAT, Forwarding.FNAT)
 
 Pair = tuple[ServiceKey, Address]  # a service and one of its real servers
 
@@ -108,7 +108,7 @@ def _compare(was_translated: Collection[Pair], config: Config) -> tuple[set[Pair
             if key.endpoint is None or key.family is not Family.INET:
                 continue
             for rs in vs.real_servers:
-                if rs.forwarding in TRANSLATING:
+                if rs.forwarding in TRANSLATED:
                     translated.add((key, rs.endpoint.address))
                 elif rs.forwarding is Forwarding.DR and (key, rs.endpoint.address) in was_translated:
                     addresses.add(key.endpoint.address)

@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
-from keepalive_py.config.model import Config, Forwarding, LvsTimeouts
+from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capacity import eviction, kernel, problems
@@ -441,9 +441,5 @@ class Capacity(Component):
 
 
 def _local_addresses_of(config: Config) -> frozenset[bytes]:
-    by_group = {
-        vs.local_address_group: vs
-        for vs in config.virtual_servers
-        if vs.local_address_group and any(rs.forwarding is Forwarding.FNAT for rs in vs.real_servers)
-    }
+    by_group = {vs.local_address_group: vs for vs in config.virtual_servers if vs.has_fullnat}
     return frozenset(address.packed for vs in by_group.values() for address in local_addresses(vs, config))

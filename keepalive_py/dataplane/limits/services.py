@@ -97,7 +97,7 @@ def _is_fullnat(vs: VirtualServer) -> bool:
 
 
 def _methods(vs: VirtualServer) -> set[Forwarding]:
-    methods = {server.forwarding for server in vs.real_servers} or {vs.forwarding}
+    methods = vs.methods or {vs.forwarding}
     if vs.sorry_server is not None:
         methods.add(vs.sorry_server.forwarding)
     return methods

@@ -27,6 +27,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.kernel.codecs import nft_expressions as rule
@@ -36,7 +37,6 @@ from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set
 from keepalive_py.kernel.codecs.nftables import DIGIT
 from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Address, Family, Protocol, family_of
-from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey
 
 MAX_CONNECTIONS: Final = 1 << 24
@@ -51,8 +51,7 @@ def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> se
     shared: set[Address] = set()
     for vs, keys in services:
         for server in (*vs.real_servers, vs.sorry_server):
-            # OWN_PORT is NAT and FULLNAT. With the other methods, replies do not pass this node.
-            if server is None or server.forwarding not in OWN_PORT:
+            if server is None or server.forwarding not in TRANSLATED:
                 continue
             address = server.endpoint.address
             port = server.endpoint.port

@@ -21,6 +21,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts, VirtualServer
 from keepalive_py.dataplane.session_rules import (
     flush_guard,
@@ -35,7 +36,7 @@ from keepalive_py.kernel.codecs.nft_frame import has_port
 from keepalive_py.kernel.codecs.nft_objects import Objects, Timeouts
 from keepalive_py.kernel_resources import FLUSH_GUARD, LOCAL, SHARED, STRAY, SYN_PROXY, TIMEOUTS
 from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of
-from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
+from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 
@@ -92,26 +93,27 @@ class Needs:
 
     def _add(self, vs: VirtualServer, keys: list[ServiceKey]) -> None:
         """Sort the services `keys` of one virtual server. A key by firewall mark has the protocol None."""
-        methods = {server.forwarding for server in vs.real_servers}
-        is_fullnat = Forwarding.FNAT in methods and vs.local_address_group is not None
+        methods = vs.methods
+        is_fullnat = vs.has_fullnat
         self._add_by_forwarding(keys, methods, is_fullnat=is_fullnat)
         if not self._in_ipvs and syn_timeouts.is_wanted(vs):
             self.redispatched.update(key for key in keys if key.protocol in (Protocol.TCP, None))
         if is_fullnat:
             self._add_local_addresses(vs, keys)
-        if not self._in_ipvs and not is_fullnat and (vs.protocol is Protocol.TCP or vs.only_marks):
+        has_tcp = vs.protocol is Protocol.TCP or not vs.has_protocol
+        if not self._in_ipvs and not is_fullnat and has_tcp:
             self.nat_servers.update(server.endpoint for server in vs.real_servers)
         if vs.persistence_timeout:
             for key in keys:
                 self.persistent.setdefault(key, vs.persistence_timeout)
-        if vs.syn_proxy and methods and (vs.protocol is Protocol.TCP or vs.fwmark):
+        if vs.syn_proxy and methods and has_tcp:
             self._add_to_syn_proxy(keys, is_fullnat=is_fullnat)
 
     def _add_by_forwarding(
         self, keys: list[ServiceKey], methods: set[Forwarding], *, is_fullnat: bool
     ) -> None:
-        has_nat = not methods.isdisjoint(OWN_PORT)  # OWN_PORT is NAT and FULLNAT
-        has_dr_or_tun = not methods <= OWN_PORT
+        has_nat = not methods.isdisjoint(TRANSLATED)
+        has_dr_or_tun = not methods <= TRANSLATED
         if is_fullnat or not self._in_ipvs:
             self.translated += keys
             if has_dr_or_tun:

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.blocks.session_replication import SessionReplication, session_replication_of
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
@@ -46,7 +47,6 @@ from keepalive_py.system.worker import WorkerProcess
 
 WORKER: Final = "keepalive_py.sessions.replication.worker"
 MAX_STATUS_AGE: Final = 3.0  # s; the worker sends two a second
-TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 
 class _SettingsResult(NamedTuple):
@@ -103,7 +103,7 @@ def _methods_of(vs: VirtualServer) -> set[Forwarding]:
     An empty pool counts with the method that its servers will inherit, so that its first server does not
     restart the replication of all services.
     """
-    return {rs.forwarding for rs in vs.real_servers} or {vs.forwarding}
+    return vs.methods or {vs.forwarding}
 
 
 def settings_of(config: Config, block: SessionReplication, own: Address, members: Iterable[str]) -> Settings:

@@ -95,6 +95,7 @@ def test_a_closed_connection_outlasts_the_minute_of_its_server_or_longer_if_the_
     [
         [service(4, 80, "syn_proxy", method="DR")],
         [service(4, 80, "syn_proxy", head="fwmark 1")],
+        ["virtual_server_group g {\nfwmark 1\n}\n", service(4, 80, "syn_proxy", head="group g")],
         [service(4, 0, "syn_proxy", PERSISTENT, to_port=0), service(4, 81, method="DR")],
     ],
 )
