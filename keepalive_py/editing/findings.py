@@ -21,7 +21,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics
 from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.tools.lint import lint_across_services, lint_service
 from keepalive_py.dataclasses import replace
 from keepalive_py.editing.nodes import Reading
@@ -112,7 +112,7 @@ def new_findings(
 def _lint(config: Config) -> list[tuple[str, Diagnostic]]:
     """Return the warnings of lint, each with the name of its service, if it has one."""
     warnings = [
-        (service_name(vs), each) for vs in config.virtual_servers for each in lint_service(config, vs)
+        (service_title(vs), each) for vs in config.virtual_servers for each in lint_service(config, vs)
     ]
     return warnings + [("", each) for each in lint_across_services(config)]
 

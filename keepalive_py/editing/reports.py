@@ -78,8 +78,8 @@ def changes_between(pairs: Mapping[str, tuple[Config, Config]]) -> list[Change]:
 
 
 def _changes(old: Config, new: Config) -> list[Change]:
-    # `diff.service_name` is the head line, such as "virtual_server 192.0.2.1 80 TCP", and not the `name`.
-    names_by_head = {diff.service_name(vs): vs.name for vs in (*old.virtual_servers, *new.virtual_servers)}
+    # `diff.service_title` is the head line, such as "virtual_server 192.0.2.1 80 TCP", and not the `name`.
+    names_by_head = {diff.service_title(vs): vs.name for vs in (*old.virtual_servers, *new.virtual_servers)}
     return [
         Change(
             kind=KINDS[change.kind],

@@ -247,9 +247,9 @@ def _family(scope: Scope) -> Family:
 
     Only a service with a firewall mark needs it, to be selected by a name such as `FWM 1 IPv6`.
     """
+    for entry in scope.first.named("ip_family"):
+        return Family.INET6 if entry.line.text(1) == "inet6" else Family.INET
     for entry in scope.first.children:
-        if entry.keyword == "ip_family":
-            return Family.INET6 if entry.line.text(1) == "inet6" else Family.INET
         if entry.keyword in SERVER_KEYWORDS:
             return Family.INET6 if ":" in (entry.line.text(1) or "") else Family.INET
     return Family.INET

@@ -15,7 +15,7 @@ from typing import Any, Literal, NoReturn, TypedDict, cast
 from keepalive_py.config import model
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.tools.json_schema import own_settings
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label
 
 __all__ = [
     "Check",
@@ -162,7 +162,7 @@ def common_fields(block: Any, locate: Locator) -> _Common:
 def describe_service(vs: model.VirtualServer, locate: Locator) -> VirtualServer:
     """Return the view of a virtual server. The model lists a `dns_pool` as a real server (`is_pattern`)."""
     return VirtualServer(
-        id=vs_name(vs),
+        id=vs_label(vs),
         name=vs.name,
         address=None if vs.endpoint is None else str(vs.endpoint.address),
         port=None if vs.endpoint is None else vs.endpoint.port,

@@ -27,7 +27,7 @@ from keepalive_py.editing.nodes import OTHER_NODES, Reading, merged, pair_nodes,
 from keepalive_py.editing.reading import with_checkout
 from keepalive_py.editing.reports import Change, changes_between, errors_of, warnings_of
 from keepalive_py.errors import ConfigError
-from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.health.messages.names import rs_name, vs_label
 from keepalive_py.library.blocks import VirtualServer, describe_service
 from keepalive_py.library.vrrp_blocks import (
     SyncGroup,
@@ -240,7 +240,7 @@ def _servers_by_service(config: Config) -> dict[str, list[str]]:
     for vs in config.virtual_servers:
         # A pattern, such as a `dns_pool`, only has the settings for the servers of a pool.
         servers = (rs_name(vs, rs.endpoint) for rs in vs.real_servers if not rs.is_pattern)
-        services.setdefault(vs_name(vs), []).extend(servers)
+        services.setdefault(vs_label(vs), []).extend(servers)
     return services
 
 

@@ -7,7 +7,7 @@
 | `192.0.2.1:80`, `[2001:db8::1]:80` | of any protocol | of any protocol |
 | `192.0.2.1`, `2001:db8::1` | every port | every port |
 | `web`, `group web`, `[web]:0`, or a member of that group with its port | those of the group | |
-| `FWM 1`, `fwmark 1`, `FWM 1 IPv6` | that one, or the group with this mark | |
+| `FWM 1`, `fwmark 1`, `FWM 1 IPv4`, `FWM 1 IPv6` | those with this mark and family, or their group | |
 
 There are no patterns, because the names also select servers to drain or disable.
 """
@@ -23,7 +23,7 @@ from typing import Final
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.messages.names import rs_name, vs_name
-from keepalive_py.health.messages.spellings import canonical, service_name, spellings
+from keepalive_py.health.messages.spellings import canonical, is_ipv4_mark, service_name, spellings
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Address, Endpoint, Protocol, parse_address
 from keepalive_py.plan.desired import slots
@@ -87,8 +87,8 @@ def is_service(
         return False
     if vs.endpoint is not None:
         return is_endpoint(vs.endpoint, wanted)
-    if vs.group is None:  # it has a firewall mark; "FWM 1" is also a spelling of "FWM 1 IPv6"
-        return wanted.in_table in spellings(service_name(vs))
+    if vs.group is None:
+        return _is_mark(service_name(vs), wanted)
 
     # The virtual server has a group: compare the group's name, its name in the log, and then its members.
     if vs.group == wanted.group:
@@ -103,6 +103,11 @@ def is_service(
     return not names_another
 
 
+def _is_mark(in_table: str, wanted: ParsedName) -> bool:
+    """Tell whether `wanted` selects this service by mark. Without a family it selects those of both."""
+    return wanted.in_table in ({in_table} if is_ipv4_mark(wanted.name) else spellings(in_table))
+
+
 def _is_member(vs: VirtualServer, wanted: ParsedName, config: Config, marks: FwmarkAllocation) -> bool:
     """Tell whether `wanted` names a member of the virtual server's group, or one of its firewall marks.
 
@@ -111,7 +116,7 @@ def _is_member(vs: VirtualServer, wanted: ParsedName, config: Config, marks: Fwm
     if wanted.in_table.startswith("FWM "):
         # `slots` has the group's services in the table; `marks` has the marks that the daemon has chosen.
         keys = (slot.service.key for slot in slots(vs, config, marks))
-        return any(wanted.in_table in spellings(str(key)) for key in keys if key.fwmark)
+        return any(_is_mark(str(key), wanted) for key in keys if key.fwmark)
     group = config.groups.get(vs.group or "")
     if group is None or wanted.port is None:
         return False

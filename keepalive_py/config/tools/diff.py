@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 from keepalive_py import dataclasses
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessList
 from keepalive_py.config.blocks.check import CheckConfig
-from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.virtual_server import ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import MemberLine
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
@@ -29,7 +29,7 @@ from keepalive_py.config.schema.declarations import Kind, keywords_of
 from keepalive_py.config.schema.value_types import Block, Lines, Script, StatusCodes
 from keepalive_py.dataclasses import dataclass
 
-__all__ = ["Change", "ChangeKind", "diff", "service_name", "shown"]
+__all__ = ["Change", "ChangeKind", "diff", "service_name", "service_title", "shown"]
 
 
 class ChangeKind(enum.Enum):
@@ -97,11 +97,16 @@ def diff(old: Config, new: Config) -> list[Change]:
 
 
 def service_name(service: VirtualServer) -> str:
-    """Return the head line of a virtual server, with its protocol."""
-    head = ServiceHead().write(Service(service.endpoint, service.fwmark, service.group))
+    """Return the head line of a virtual server, with its protocol. Kept access lists are stored under it."""
+    head = ServiceHead().write(service.head)
     if service.fwmark is not None:
         return f"virtual_server {head}"
     return f"virtual_server {head} {service.protocol.name}"
+
+
+def service_title(service: VirtualServer) -> str:
+    """Return the `service_name` for display: with `IPv6` if an IPv4 service has the same mark."""
+    return f"{service_name(service)} IPv6" if service.shares_mark else service_name(service)
 
 
 # Indexing: which block is compared with which
@@ -129,7 +134,13 @@ def _index_changed_services(
     same = set(map(id, old.virtual_servers)) & set(map(id, new.virtual_servers))
     before = [service for service in old.virtual_servers if id(service) not in same]
     after = [service for service in new.virtual_servers if id(service) not in same]
-    return _index_by_name(map(service_name, before), before), _index_by_name(map(service_name, after), after)
+    shared_marks = {vs.fwmark for vs in (*old.virtual_servers, *new.virtual_servers) if vs.shares_mark}
+
+    def key(service: VirtualServer) -> Hashable:
+        # If a mark has only one service, another family is shown as a change of that service.
+        return service.identity if service.fwmark in shared_marks else service_name(service)
+
+    return _index_by_name(map(key, before), before), _index_by_name(map(key, after), after)
 
 
 def _index_servers(service: VirtualServer) -> dict[Hashable, RealServer]:
@@ -350,7 +361,7 @@ def _diff_extensions(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iter
 
 
 def _service_path(service: VirtualServer) -> ConfigPath:
-    return (service_name(service),)
+    return (service_title(service),)
 
 
 def _diff_service(old: VirtualServer, new: VirtualServer, path: ConfigPath) -> Iterator[Change]:

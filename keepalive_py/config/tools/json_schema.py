@@ -23,7 +23,7 @@ from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.real_server import ServerHead
-from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.virtual_server import ServiceHead
 from keepalive_py.config.blocks.vrrp.instance import OldChecksum, VrrpInstance
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
 from keepalive_py.config.keywords.guards import Failures
@@ -143,8 +143,7 @@ def as_plain(config: Config) -> Json:
     values = _block_to_json(config)
     _add_top_level_settings(values, config)
     values["virtual_server"] = [
-        {HEAD: ServiceHead().write(Service(vs.endpoint, vs.fwmark, vs.group)), **_block_to_json(vs)}
-        for vs in config.virtual_servers
+        {HEAD: ServiceHead().write(vs.head), **_block_to_json(vs)} for vs in config.virtual_servers
     ]
     _add_named_lists(values, config)
     for name, blocks in config.extensions.items():

@@ -23,7 +23,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import service_title
 from keepalive_py.net import Address, Protocol
 
 __all__ = ["RULES", "lint", "lint_across_services", "lint_service"]
@@ -315,7 +315,7 @@ def _uneven_across_services(config: Config) -> Iterator[Diagnostic]:
             yield _warning(
                 "uneven-intervals",
                 f"{check.KIND} of {rs.label} runs every {check.delay_loop:g} s here and every"
-                f" {known.delay_loop:g} s in {service_name(other)}{location}",
+                f" {known.delay_loop:g} s in {service_title(other)}{location}",
                 check.where or rs.where,
             )
 
@@ -387,7 +387,7 @@ def _addresses_outside_prefixes(config: Config) -> Iterator[Diagnostic]:
     known = {vip.address for block in blocks for vip in block.vips}
     known.update(line.address for line in config.static_addresses)
     for instance in config.vrrp_instances.values():
-        known.update(line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses))
+        known.update(line.address for line in instance.all_addresses)
     if not prefixes:
         return
     for address in _names_by_address(config):

@@ -19,7 +19,7 @@ from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.model import RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import Draft, Keyword, keywords_of
 from keepalive_py.config.schema.value_types import Block
-from keepalive_py.config.tools.diff import service_name, shown
+from keepalive_py.config.tools.diff import service_title, shown
 from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["Setting", "SettingSources", "explained"]
@@ -70,7 +70,7 @@ class Scope(NamedTuple):
 def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
     """List the settings of the service, its real servers and their checks."""
     service = Scope("virtual_server", written.of(vs.where))
-    name = (service_name(vs),)
+    name = (service_title(vs),)
     yield from _settings(vs, name, [service])
     yield from _sorry_server(vs, name, service)
     for rs in vs.real_servers:

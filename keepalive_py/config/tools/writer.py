@@ -18,7 +18,7 @@ from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, inherit
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.blocks.real_server import INHERITED
-from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.virtual_server import ServiceHead
 from keepalive_py.config.blocks.vrrp.script import LOCALHOST, TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
 from keepalive_py.config.keywords.clients import NAMES as CLIENT_KEYWORDS
@@ -172,7 +172,7 @@ def _keyword_lines(keyword: Keyword, setting: Any, owner: Any) -> Iterator[str]:
 
 
 def _virtual_server_block(service: VirtualServer, config: Config) -> list[str]:
-    head = ServiceHead().write(Service(service.endpoint, service.fwmark, service.group))
+    head = ServiceHead().write(service.head)
     has_only_fwmarks = service.fwmark is not None or (
         service.group is not None and config.groups[service.group].only_fwmarks
     )

@@ -20,7 +20,7 @@ from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.config.template_markers import DEFAULT_MARKER
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import service_title
 from keepalive_py.net import Address, Protocol
 
 __all__ = ["changes_by_absence"]
@@ -47,7 +47,7 @@ def changes_by_absence(old: Config, new: Config, texts: Mapping[str, bytes]) -> 
             continue
         method = _replaced_method(before, vs) if "forwarding" in vs.unwritten else ""
         if method:
-            effect = f"{service_name(vs)} would turn from {method} to {vs.forwarding.value}"
+            effect = f"{service_title(vs)} would turn from {method} to {vs.forwarding.value}"
             yield vs.where, f"no lb_kind is set, so {effect}: add `lb_kind`"
 
 
@@ -58,7 +58,7 @@ def _forgotten_protocol(
     is_from_template = vs.where is not None and (vs.where.file, vs.where.line) in template_defaults
     if is_from_template or "protocol" in vs.unwritten:
         effect = f"so the running {removed_protocol.name} service would be lost"
-        text = f"no protocol is set: {service_name(vs)} is used, {effect}: add `protocol`"
+        text = f"no protocol is set: {service_title(vs)} is used, {effect}: add `protocol`"
         where = None if is_from_template else vs.where  # the mistake is in the template's values then
         yield where, text
 

@@ -25,14 +25,15 @@ ENDPOINT: Final = re.compile(
     r"(?:[: ](?P<port>\d{1,9}))?"
     rf"(?:[ /](?P<protocol_last>{PROTOCOL}))?"
 )
-MARK: Final = re.compile(r"(?i)(?:fwm|fwmark) (?P<mark>\d{1,10})(?: (?:ipv4|inet|(?P<ipv6>ipv6|inet6)))?")
+MARK: Final = re.compile(
+    r"(?i)(?:fwm|fwmark) (?P<mark>\d{1,10})(?: (?:(?P<ipv4>ipv4|inet)|(?P<ipv6>ipv6|inet6)))?"
+)
 GROUP: Final = re.compile(r"\[?(?P<group>[^\[\]]+?)\]?:(?P<index>\d+)")
 
 
 def canonical(name: object) -> str:
     """Return a service or server as the table writes it, without the parts that `name` leaves out."""
-    words = map(str, name) if isinstance(name, tuple) else str(name).split()
-    text = KEYWORD.sub("", " ".join(words))
+    text = _without_keyword(name)
     if match := MARK.fullmatch(text):
         return f"FWM {int(match['mark'])}" + (" IPv6" if match["ipv6"] else "")
     if match := ENDPOINT.fullmatch(text):
@@ -46,6 +47,17 @@ def canonical(name: object) -> str:
     if match := GROUP.fullmatch(text):
         return f"[{match['group']}]:{match['index']}"
     return text
+
+
+def _without_keyword(name: object) -> str:
+    words = map(str, name) if isinstance(name, tuple) else str(name).split()
+    return KEYWORD.sub("", " ".join(words))
+
+
+def is_ipv4_mark(name: str) -> bool:
+    """Tell whether a name is a mark with the family IPv4, which the table's spelling leaves out."""
+    match = MARK.fullmatch(_without_keyword(name))
+    return bool(match and match["ipv4"])
 
 
 def spellings(name: str) -> set[str]:

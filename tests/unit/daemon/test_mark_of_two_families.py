@@ -9,9 +9,12 @@ import pytest
 from daemon_rig import REFUSED, config_of
 from test_live_commands import ask  # noqa: F401
 
+from keepalive_py import library
 from keepalive_py.announcer.component import block_of
 from keepalive_py.announcer.vips import vips_of
+from keepalive_py.cli.ctl import main
 from keepalive_py.config.damage import loses_access_list
+from keepalive_py.config.tools.diff import diff
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.mibs import traps
 from keepalive_py.daemon.mibs.component import SnmpComponent
@@ -77,7 +80,13 @@ async def test_lists_and_problems_name_the_family_and_the_log_does_not(rig, ask)
 
 
 @pytest.mark.parametrize(
-    ("name", "labels"), [("fwmark 3", ["FWM 3", "FWM 3 IPv6"]), ("fwmark 3 IPv6", ["FWM 3 IPv6"])]
+    ("name", "labels"),
+    [
+        ("fwmark 3", ["FWM 3", "FWM 3 IPv6"]),
+        ("fwmark 3 IPv6", ["FWM 3 IPv6"]),
+        ("fwmark 3 inet", ["FWM 3"]),
+        ("FWM 3 IPv4", ["FWM 3"]),
+    ],
 )
 async def test_a_mark_without_a_family_selects_both(ask, name, labels):
     rows = json.loads((await ask("services", name, "--json"))[1])["services"]
@@ -119,6 +128,34 @@ def test_a_vip_depends_on_the_mark_of_its_own_family_if_that_exists(services, of
     assert [[str(target.key) for target in vip.targets] for vip in vips] == [[of_ipv4], [of_ipv6]]
 
 
+@pytest.mark.parametrize(
+    ("new", "changes"),
+    [
+        (IPV6 + IPV4, []),
+        (IPV6, ["- virtual_server fwmark 3"]),
+        (IPV4, ["- virtual_server fwmark 3 IPv6"]),
+        (
+            IPV4 + marked("inet6", SERVER6, "lb_algo wrr"),
+            ["~ virtual_server fwmark 3 IPv6: lb_algo rr -> wrr"],
+        ),
+    ],
+    ids=["reordered", "without IPv4", "without IPv6", "changed"],
+)
+def test_a_difference_compares_the_services_of_one_family(new, changes):
+    assert list(map(str, diff(config_of(IPV4 + IPV6), config_of(new)))) == changes
+
+
+def test_an_edit_selects_by_the_written_family_although_a_tunnel_of_the_other_comes_first(tmp_path):
+    server = f"real_server {SERVER4} 0 {{\n}}"
+    tunnelled = f"virtual_server fwmark 3 {{\nlb_algo rr\nlb_kind TUN\n{server}\nip_family inet6\n}}\n"
+    file = tmp_path / "lb.conf"
+    file.write_text(IPV4 + tunnelled)
+
+    assert main(["config", "set", "-f", str(file), "--service", "FWM 3 IPv6", "lb_algo", "wrr"]) == 0
+
+    assert [vs.scheduler for vs in config_of(file.read_text()).virtual_servers] == ["rr", "wrr"]
+
+
 def test_the_removal_of_one_family_counts_as_that_of_a_service():
     removed = removals(config_of(IPV4 + IPV6), config_of(IPV4))
 
@@ -144,3 +181,11 @@ async def test_a_trap_counts_the_servers_of_its_own_family(start, monkeypatch):
     await rig.balancer.writer.wait_synced()
 
     assert set(described) == {Family.INET}
+
+
+def test_the_library_lists_both_services(tmp_path):
+    (tmp_path / "lb.conf").write_text(IPV4 + IPV6)
+
+    services = library.load(tmp_path / "lb.conf").services
+
+    assert services == {"FWM 3": [f"[{SERVER4}]:none:0"], "FWM 3 IPv6": [f"[{SERVER6}]:none:0"]}

@@ -23,7 +23,7 @@ from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.tools.json_schema import as_plain, schema
 from keepalive_py.config.tools.provenance import Setting, explained
 from keepalive_py.config.tools.reference import row
@@ -62,7 +62,7 @@ def explain(args: argparse.Namespace) -> int:
     if not chosen:
         known = [name for vs in services for name in names(vs)]
         print_diagnostics(loaded.diagnostics, sys.stderr)  # they may explain why
-        return report_unknown("virtual server", args.service, known, [service_name(vs) for vs in services])
+        return report_unknown("virtual server", args.service, known, [service_title(vs) for vs in services])
     settings = [setting for vs in chosen for setting in explained(vs, written)]
     servers = list(dict.fromkeys(map(server_of, settings)))
     if args.server is not None and not any(is_named(server, args.server) for server in servers):
@@ -95,7 +95,7 @@ def names(vs: VirtualServer) -> tuple[str, ...]:
     For example: `virtual_server 192.0.2.1:80 TCP`, the same without the keyword, the same without the
     protocol too, the address with the port, and the value of its keyword `name`.
     """
-    whole = service_name(vs)
+    whole = service_title(vs)
     head = whole.removeprefix("virtual_server ")
     bare = head if vs.fwmark is not None else head.rpartition(" ")[0]
     return (whole, head, bare, *(str(name) for name in (vs.endpoint, vs.name) if name is not None))

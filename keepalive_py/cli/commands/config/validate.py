@@ -23,6 +23,7 @@ from keepalive_py.daemon.reload.preview import describe
 from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.sources.paths import absolute_path
 from keepalive_py.text import encode_text
 
 
@@ -54,7 +55,7 @@ def run(args: argparse.Namespace) -> int:
     """Print the preview, and return the exit status that `keepalive-ctl reload` would have."""
     text = encode_text(read_input(args.file))
     # An empty path stands for the usual target: the values, else the template, else the main file.
-    candidate = Candidate(os.path.abspath(args.target) if args.target else "", text)
+    candidate = Candidate(absolute_path(args.target) if args.target else "", text)
     if args.no_daemon or not is_listening(args.control):
         preview = preview_without_daemon(candidate, args)
     else:
@@ -88,7 +89,7 @@ def preview_without_daemon(candidate: Candidate, args: argparse.Namespace) -> Js
     there are no installed files to compare with, every loss counts as new.
     """
     installed = DEFAULT_CONFIG if os.path.exists(DEFAULT_CONFIG) else ""
-    candidate_path = candidate.path or os.path.abspath(args.file)
+    candidate_path = candidate.path or absolute_path(args.file)
     # Without -f and without an installed configuration, the candidate itself is the main file.
     options = options_of(args, args.use_file or installed or candidate_path)
     options = replace(options, strict=args.strict, max_removals=args.max_removals)
