@@ -40,7 +40,7 @@ class HostFaults:
 
     no_dataplane_reason: str = ""  # why there is no dataplane
     forwarding_off: frozenset[Family] = frozenset()  # the families that the kernel does not forward
-    routed_methods: tuple[Forwarding, ...] = TRANSLATED  # the methods that need the kernel's forwarding
+    routed_methods: frozenset[Forwarding] = TRANSLATED  # the methods that need the kernel's forwarding
     refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)  # `refusals_by_service`
     has_ipvs: bool = False
     listeners: frozenset[Listener] = frozenset()  # the sockets for which `may_serve_clients` holds

@@ -60,9 +60,9 @@ IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 IPTABLES_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4, NFPROTO_IPV6
 
 
-def methods_needing_forwarding(dataplane: str) -> tuple[Forwarding, ...]:
+def methods_needing_forwarding(dataplane: str) -> frozenset[Forwarding]:
     """Return the methods whose answers the kernel has to forward."""
-    return (Forwarding.NAT,) if dataplane == IPVS and has_kernel_fullnat() else TRANSLATED
+    return frozenset({Forwarding.NAT}) if dataplane == IPVS and has_kernel_fullnat() else TRANSLATED
 
 
 class NodeChecks:
