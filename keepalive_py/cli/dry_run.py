@@ -79,7 +79,7 @@ def nat_requirements(config: Config, dataplane: str) -> list[str]:
     def find() -> list[str]:
         off = frozenset(filter(is_forwarding_off, translated_families(config)))
         # Only the servers with one of the `routed_methods` count as cut off.
-        faults = HostFaults(forwarding_off=off, routed_methods=(Forwarding.NAT,))
+        faults = HostFaults(forwarding_off=off, routed_methods=frozenset({Forwarding.NAT}))
         with contextlib.closing(Host()) as host:
             services = services_of(config, config.virtual_servers if off else ())
             problems = [

@@ -92,7 +92,7 @@ class NodeChecks:
         # By virtual address: the VRRP instance that drops its packets, and the keyword, such as `no_accept`.
         self._dropped_by_vrrp = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
-        self._routed_methods: tuple[Forwarding, ...] | None = None
+        self._routed_methods: frozenset[Forwarding] | None = None
         # Cached for the life of this object, because hundreds of servers can be behind one link.
         self._is_forwarding_off_only_on = cache(_is_forwarding_off_only_on)
         self._firewall_result = cache(firewall_result)
@@ -103,7 +103,7 @@ class NodeChecks:
             self._ruleset.close()
 
     @property
-    def routed_methods(self) -> tuple[Forwarding, ...]:
+    def routed_methods(self) -> frozenset[Forwarding]:
         """The forwarding methods whose answers need IP forwarding on this node."""
         self._routed_methods = self._routed_methods or methods_needing_forwarding(self._dataplane)
         return self._routed_methods
