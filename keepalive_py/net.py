@@ -10,6 +10,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from keepalive_py.dataclasses import dataclass, field
 
 Address = IPv4Address | IPv6Address
+MAX_PORT = 65535
 
 
 class DataplaneName(enum.StrEnum):
@@ -156,6 +157,21 @@ class Endpoint:
         if self.address.version == 6:
             return f"[{self.address}]:{self.port}"
         return f"{self.address}:{self.port}"
+
+
+def parse_port(text: str) -> int:
+    """Parse a port, which may be 0. Raises ValueError."""
+    if not 0 <= int(text) <= MAX_PORT:
+        raise ValueError(f"{text} is no port")
+    return int(text)
+
+
+def parse_endpoint(text: str) -> Endpoint:
+    """Parse ADDRESS:PORT. An IPv6 address may be in brackets. Raises ValueError."""
+    address, _, port = text.rpartition(":")
+    if "%" in address:  # Python accepts any text as the zone of an IPv6 address
+        raise ValueError("not an address with a port")
+    return Endpoint(parse_address(address.strip("[]")), parse_port(port))
 
 
 @dataclass(frozen=True, slots=True)

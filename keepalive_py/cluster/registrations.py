@@ -38,7 +38,7 @@ from keepalive_py.config.blocks.cluster import NAME
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.resources.overrides import WEIGHT
-from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.net import Endpoint, parse_endpoint
 from keepalive_py.pools.expiries import ExpiredServers, Health, Limit, settle
 from keepalive_py.problem import Problem
 from keepalive_py.sources.registered import PoolTexts
@@ -65,7 +65,6 @@ MAX_NAMED: Final = 5  # servers in a message
 
 FIELDS: Final = (WEIGHT, Field(name=DEREGISTERED, type="boolean", doc="The server has left its pool."))
 DEFAULT_WEIGHT: Final = 1
-MAX_PORT: Final = 65535
 WORD: Final = re.compile(r"[\w.:/+=,-]+", re.ASCII)
 
 # Returns what the checks of this node say about these servers.
@@ -363,9 +362,8 @@ def lint_server(name: str, fields: Json) -> Iterator[str]:
 
 
 def parse_server(text: str) -> Endpoint:
-    """Parse ADDRESS:PORT. Raises ValueError."""
-    address, _, port = text.rpartition(":")
-    # Python accepts any text as the zone of an IPv6 address, behind `%`.
-    if "%" in address or not 0 < int(port) <= MAX_PORT:
+    """Parse ADDRESS:PORT, where the port is not 0. Raises ValueError."""
+    server = parse_endpoint(text)
+    if not server.port:
         raise ValueError("not an address with a port")
-    return Endpoint(parse_address(address.strip("[]")), int(port))
+    return server

@@ -43,12 +43,7 @@ def rule_notes(config: Config | None) -> list[str]:
 
 def addresses_of(vs: VirtualServer, config: Config) -> list[Address]:
     """Return the address of a virtual server, or those of its group, each once."""
-    addresses = [] if vs.endpoint is None else [vs.endpoint.address]
-    members = () if vs.group is None else config.groups[vs.group].members
-    for member in members:
-        if member.addresses is not None:
-            addresses += member.addresses.addresses()
-    return list(dict.fromkeys(addresses))
+    return list(dict.fromkeys(vs.addresses(config.members_of(vs))))
 
 
 def _shared_addresses(config: Config, block: BgpAnnouncer) -> list[Address]:

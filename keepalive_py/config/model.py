@@ -179,6 +179,10 @@ class Config:
     # model of the files.
     filled_from: Config | None = field(default=None, compare=False, repr=False)
 
+    def members_of(self, vs: VirtualServer) -> tuple[GroupMember, ...]:
+        """Return the lines of a virtual server's group, if it has one."""
+        return () if vs.group is None else self.groups[vs.group].members
+
     def has_python_checks(self) -> bool:
         if self.filled_from is not None and self.filled_from.has_python_checks():
             return True

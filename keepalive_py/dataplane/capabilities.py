@@ -90,6 +90,14 @@ def _services_if(uses: Callable[[VirtualServer, Config], object]) -> Callable[[C
     return lambda config: _services(config, (vs for vs in config.virtual_servers if uses(vs, config)))
 
 
+def _ipv6_services(config: Config) -> Iterator[str]:
+    """Yield the services that need IPv6. The group of an IPv4 virtual server can have such addresses too."""
+    for vs in config.virtual_servers:
+        if vs.family is Family.INET6 or vs.group is not None:
+            keys = (slot.service.key for slot in slots(vs, config))
+            yield from (str(key) for key in keys if Family.INET6 in (vs.family, key.family))
+
+
 def _node_if(uses: Callable[[Config], object]) -> Callable[[Config], Iterable[str]]:
     """Return a `Feature.locations` for a feature of the whole node."""
     return lambda config: [""] if uses(config) else []
@@ -173,7 +181,7 @@ FULLNAT: Final = Feature(
 )
 IPV6: Final = Feature(
     "IPv6",
-    locations=_services_if(lambda vs, _: vs.family is Family.INET6),
+    locations=_ipv6_services,
     needs=ANYWHERE | dict.fromkeys((IPVS, PATCHED), (Facility.IPVS_IPV6,)),
     harms_clients=True,
 )

@@ -190,7 +190,7 @@ def _remarks_on_copy(layout: Layout, new: str, old: str, left_out: list[str]) ->
             advice = f"to join it, add {new} to `{group.line.raw}/group`"
             yield note("not-copied", f"{old} is in `{group.line.raw}`, and {new} is not", where, advice)
     original = layout.config.vrrp_instances.get(old)
-    lines = () if original is None else (*original.virtual_addresses, *original.excluded_addresses)
+    lines = () if original is None else original.all_addresses
     addresses = Renaming({line.address for line in lines}, address=None, old_port=0, new_port=0)
     for entry in instances[new].descendants():
         has_name = entry.keyword.startswith("notify") and re.search(rf"\b{re.escape(old)}\b", entry.line.raw)

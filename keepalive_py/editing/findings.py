@@ -158,9 +158,7 @@ def _addresses_without_instance(before: Config, after: Config) -> Iterator[Diagn
 
 def _vrrp_addresses(config: Config) -> set[Address]:
     instances = config.vrrp_instances.values()
-    return {
-        line.address for each in instances for line in (*each.virtual_addresses, *each.excluded_addresses)
-    }
+    return {line.address for each in instances for line in each.all_addresses}
 
 
 def of_unread_parts(loaded: Loaded) -> Iterator[Diagnostic]:

@@ -14,7 +14,6 @@ from keepalive_py.config.model import (
     CheckConfig,
     Config,
     GlobalDefs,
-    GroupMember,
     LvsFlushOnStop,
     RealServer,
     VirtualServer,
@@ -108,7 +107,7 @@ def stop(services: Iterable[ServiceState], defs: GlobalDefs, now: float) -> list
 
 def new_service(vs: VirtualServer, context: StartContext) -> ServiceState:
     """Return the state of a virtual server that was not configured before."""
-    service = ServiceState(vs, members_of(vs, context.config), context.now)
+    service = ServiceState(vs, context.config.members_of(vs), context.now)
     # Servers that had registered before the reload are trusted: they start up, like servers in the file. If
     # they had to pass their checks first, the new virtual server would start without a quorum, and that would
     # withdraw the address which it shares with other virtual servers.
@@ -144,10 +143,6 @@ def new_checker(rs: RealServer, check: CheckConfig, context: StartContext, *, up
     if isinstance(verdict, Passed | Failed):
         checker.begin_with(verdict)
     return checker
-
-
-def members_of(vs: VirtualServer, config: Config) -> tuple[GroupMember, ...]:
-    return config.groups[vs.group].members if vs.group is not None else ()
 
 
 def begin(service: ServiceState, defs: GlobalDefs, now: float, reason: Reason) -> list[Event]:

@@ -46,7 +46,6 @@ from keepalive_py.health.lifecycle import (
     StartContext,
     begin,
     initial_notices,
-    members_of,
     new_checker,
     new_server,
     new_service,
@@ -148,7 +147,7 @@ def _first_pass(
     # Remember that the service has worked, before the servers that prove it may be removed.
     if not service.was_in_use:
         service.was_in_use = any(map(_has_passed_all_checks, service.servers))
-    members = members_of(vs, context.config)
+    members = context.config.members_of(vs)
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
     deferred = _DeferredReports(old_weights=[], added=[], went_down=[], added_members=added_members)

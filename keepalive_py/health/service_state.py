@@ -310,12 +310,7 @@ class ServiceState:
         return not self.awaits_first_servers and all(checker.has_run for checker in self.checkers())
 
     def virtual_addresses(self) -> Iterator[Address]:
-        """Yield its address, or those of its group."""
-        if self.vs.endpoint is not None:
-            yield self.vs.endpoint.address
-        for member in self.members:
-            if member.addresses is not None:
-                yield from member.addresses.addresses()
+        return self.vs.addresses(self.members)
 
     def checkers(self) -> Iterator[CheckerState]:
         for server in self.servers:

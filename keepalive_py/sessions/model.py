@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from keepalive_py.net import Protocol
+from keepalive_py.net import Protocol, parse_port
 
 NAMES: Final = {int(protocol): protocol.name for protocol in Protocol}
 
@@ -38,7 +38,7 @@ End = tuple[bytes, int]  # a packed address, b"" for any; a port, 0 for any
 def parse_end(text: str) -> End:
     """Parse `ADDRESS`, `ADDRESS:PORT`, `[V6]:PORT` or `:PORT`. Raises ValueError."""
     if text.startswith(":") and text[1:].isdigit():
-        return b"", int(text[1:])
+        return b"", parse_port(text[1:])
     address = text
     port = ""
     if text.startswith("["):
@@ -48,7 +48,7 @@ def parse_end(text: str) -> End:
         port = port.removeprefix(":")
     elif text.count(":") == 1:
         address, _, port = text.partition(":")
-    return ip_address(address).packed, int(port) if port else 0
+    return ip_address(address).packed, parse_port(port) if port else 0
 
 
 @lru_cache(maxsize=1 << 14)

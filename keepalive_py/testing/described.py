@@ -17,7 +17,7 @@ from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.net import Endpoint, parse_endpoint
 from keepalive_py.testing.application import Application, ApplicationServer, is_application
 from keepalive_py.testing.backends import (
     DATAGRAM_KINDS,
@@ -95,12 +95,12 @@ class DescribedServer:
     def target(self) -> Target:
         # `canonical` gives "10.0.0.1:80" or "TCP 10.0.0.1:80".
         _, _, without_protocol = canonical(self.endpoint).rpartition(" ")
-        address, _, port = without_protocol.rpartition(":")
+        address = without_protocol.rpartition(":")[0]
         try:
             is_ipv6_without_brackets = ":" in address and not address.startswith("[")
             if is_ipv6_without_brackets:
                 raise ValueError
-            endpoint = Endpoint(parse_address(address.strip("[]")), int(port))
+            endpoint = parse_endpoint(without_protocol)
         except ValueError:
             raise ValueError(f"{self.endpoint} is not as 10.0.0.1:80 or [2001:db8::1]:80") from None
         return Target(endpoint, KINDS[self.protocol] in DATAGRAM_KINDS)

@@ -269,23 +269,8 @@ def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -
 def has_all_services(config: Config) -> bool:
     """Tell whether all virtual servers are at virtual addresses of VRRP, so that a backup gets no clients.
 
-    Firewall marks have no address, and are ignored. Of an address range, only the two ends are tested.
+    Firewall marks have no address, and are ignored.
     """
-    vrrp_addresses: set[Address] = set()
-    for instance in config.vrrp_instances.values():
-        lines = instance.all_addresses
-        vrrp_addresses.update(line.address for line in lines)
-    if not vrrp_addresses:
-        return False
-    for vs in config.virtual_servers:
-        if vs.endpoint is not None and vs.endpoint.address not in vrrp_addresses:
-            return False
-    used_groups = {vs.group for vs in config.virtual_servers}
-    for name, group in config.groups.items():
-        if name not in used_groups:
-            continue
-        for member in group.members:
-            span = member.addresses
-            if span is not None and not {span.first, span.last} <= vrrp_addresses:
-                return False
-    return True
+    of_vrrp = {line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses}
+    served = (address for vs in config.virtual_servers for address in vs.addresses(config.members_of(vs)))
+    return bool(of_vrrp) and all(address in of_vrrp for address in served)

@@ -12,6 +12,8 @@ HOMES = {
     "text.py": r'code\("utf-8", "surrogateescape"\)',
     "net.py": r'"ipvs"',
     "system/tls.py": r"ssl\.SSLContext\(|create_default_context\(",
+    "config/keywords/forwarding.py": r"Forwarding\.NAT, Forwarding\.FNAT",
+    "config/blocks/vrrp/instance.py": r"\.virtual_addresses, \*[\w.]+\.excluded_addresses",
     "system/accounts.py": r"\bget(pw|gr)nam\b",
 }
 

@@ -10,7 +10,7 @@ from keepalive_py.cli.commands import Command
 from keepalive_py.ecmp.flow import Flow, NextHop
 from keepalive_py.ecmp.shares import METHODS, chooser, flows, move, shares
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.net import Address, Protocol, parse_address
+from keepalive_py.net import Protocol, parse_address, parse_endpoint
 
 SEED_FILE = Path("/proc/sys/net/ipv4/fib_multipath_hash_seed")
 EXAMPLE = "192.0.2.10"
@@ -29,22 +29,14 @@ def flow(text: str) -> Flow:
     """Parse `SOURCE:PORT,DESTINATION:PORT[,PROTOCOL]`, with IPv6 addresses in brackets."""
     try:
         source, destination, *protocol = text.split(",")
-        client_address, client_port = endpoint(source)
-        server_address, server_port = endpoint(destination)
-        if client_address.version != server_address.version:
+        client = parse_endpoint(source)
+        server = parse_endpoint(destination)
+        if client.family is not server.family:
             raise ValueError
         kind = Protocol[protocol[0].upper()] if protocol else Protocol.TCP
     except (ValueError, KeyError):
         raise argparse.ArgumentTypeError(f"`{text}` is not SOURCE:PORT,DESTINATION:PORT[,tcp|udp]") from None
-    return Flow(client_address, server_address, kind, client_port, server_port)
-
-
-def endpoint(text: str) -> tuple[Address, int]:
-    address, _, port = text.rpartition(":")
-    number = int(port)
-    if not 0 <= number <= 65535:
-        raise ValueError(port)
-    return parse_address(address.strip("[]")), number
+    return Flow(client.address, server.address, kind, client.port, server.port)
 
 
 def count(text: str) -> int:

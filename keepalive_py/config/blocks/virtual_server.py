@@ -63,7 +63,7 @@ from keepalive_py.config.schema.value_types import (
     first_argument,
 )
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.net import Address, Endpoint, Family, Protocol
 
 __all__ = ["ServiceHead", "SorryServer", "VirtualServer"]
 
@@ -486,6 +486,14 @@ class VirtualServer(
     @property
     def primaries(self) -> Iterator[RealServer]:
         return (rs for rs in self.real_servers if not rs.is_backup)
+
+    def addresses(self, members: Iterable[GroupMember]) -> Iterator[Address]:
+        """Yield its address, or those of the `members` of its group. A firewall mark has none."""
+        if self.endpoint is not None:
+            yield self.endpoint.address
+        for member in members:
+            if member.addresses is not None:
+                yield from member.addresses.addresses()
 
     def is_udp_only(self, members: Iterable[GroupMember]) -> bool:
         """Tell whether all its traffic is UDP. A fwmark, also among `members`, can stand for any protocol."""

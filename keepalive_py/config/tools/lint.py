@@ -192,8 +192,7 @@ def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     flags = vs.scheduler_flags
     # For these two schedulers, SCHED1 is the flag `sh-fallback` or `mh-fallback`.
     lacks_fallback = vs.scheduler in ("sh", "mh") and SchedulerFlag.SCHED1 not in flags
-    members = config.groups[vs.group].members if vs.group is not None else ()
-    if vs.is_udp_only(members) and SchedulerFlag.ONE_PACKET not in flags:
+    if vs.is_udp_only(config.members_of(vs)) and SchedulerFlag.ONE_PACKET not in flags:
         summary = "flows of UDP stay with a server that has failed"
     elif inhibits and vs.persistence_timeout:
         summary = "with inhibit_on_failure, persistent clients return to a server that has failed"

@@ -6,6 +6,7 @@ import zlib
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.config.pool_change import without_pool
 from keepalive_py.net import Family, Protocol
@@ -51,7 +52,7 @@ class LimitedService(NamedTuple):
     @property
     def has_direct_replies(self) -> bool:
         """Whether a server has DR or TUN. Only IPVS, and not conntrack, knows its open connections."""
-        return not _methods(self.vs) <= {Forwarding.NAT, Forwarding.FNAT}
+        return not _methods(self.vs) <= TRANSLATED
 
     def rule_inputs(self) -> object:
         """Return a value that changes whenever the service's rules may change.

@@ -201,7 +201,7 @@ def test_an_end_is_an_address_with_or_without_a_port(text: str, address: str, po
     assert model.parse_end(text) == (ip_address(address).packed, port)
 
 
-@pytest.mark.parametrize("text", ["", "nonsense", "10.0.0.1:x", "[::1", ":http"])
+@pytest.mark.parametrize("text", ["", "nonsense", "10.0.0.1:x", "[::1", ":http", "10.0.0.1:80000", ":65536"])
 def test_invalid_endpoints_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r".*"):
         model.parse_end(text)
