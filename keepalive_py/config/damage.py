@@ -5,8 +5,7 @@ must not start with files that a reload has refused for damage (`is_damaged` in
 `daemon/reload/reload_checks.py`). Damage means that a file is truncated or cannot be read to its end, that a
 whole block is dropped, or that an access list is broken.
 
-Only *new* damage counts, so each function compares the running configuration with the new one. A *loss* is a
-diagnostic about a setting that is written but ignored (`Diagnostic.is_loss`).
+Only *new* damage counts, so each function compares the running configuration with the new one.
 """
 
 from __future__ import annotations

@@ -186,7 +186,6 @@ class Config:
     def has_python_checks(self) -> bool:
         if self.filled_from is not None and self.filled_from.has_python_checks():
             return True
-        # IN_WORKER marks the checks that call a Python function.
         is_tracked = any(check.IN_WORKER for check in self.tracked_checks())
         return is_tracked or any(vs.has_python_checks for vs in self.virtual_servers)
 

@@ -8,7 +8,6 @@ and `find_misfits` tests them without asking the kernel. The terms are:
 - *lack*: the text that says why a feature is impossible, or "" if it is possible. For example:
   "NAT64 does not work with IPVS: it needs DPVS".
 - *harm*: a lack from which clients would suffer, such as a missing access list.
-- *slot*: one service in the forwarder's table. A virtual server with a group of addresses has several.
 
 A reload that adds a harm is refused. Any other lack is reported as one problem, and the feature's component
 does not try to set it up. The kernel is asked at a start and at a reload, and only for the features that the

@@ -1,7 +1,6 @@
 """Move servers into and out of the pool, as their state and the guards decide. Pure.
 
-A server is *alive* if none of its checks is down. Without guards (see `guards`), a server serves exactly
-while it is alive. With guards:
+Without guards (see `guards`), a server serves exactly while it is alive. With guards:
 
 - A server that is down may be *kept*: it stays in the pool (depool_threshold).
 - A server that is alive may be *suppressed*: it stays out because it flaps (damping_half_life).

@@ -10,15 +10,11 @@ The quorum is updated once, at the end of the second pass, so replacing one serv
 
 The state of whatever is kept is the same object before and after. Old and new are matched by:
 
-- virtual server: address, port and protocol; or fwmark and family; or group name, index and protocol;
+- virtual server: its `identity`, and its index among the blocks of its group;
 - real server: address and port;
 - check: its `reload_identity()`.
 
 keepalived 2.4.3 matches in the same way, except for the protocol of a group.
-
-A server is `alive` if none of its checks is down. It is `serving` if it is alive, unless a *guard* decides
-otherwise: depool_threshold keeps a failed server (`kept_despite_failure`), and flap damping holds back a live
-one. A service's `reported_tier` says who was last reported to serve: primaries, backups or the sorry server.
 """
 
 from __future__ import annotations

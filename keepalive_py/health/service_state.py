@@ -2,7 +2,7 @@
 
 - A real server is `alive` if none of its checks is down. A check with `alpha` is down until it has passed, so
   it also counts as down if it cannot run on this host. `RealServer.unproven` adds that to `failed`.
-- A real server is `serving` if it is alive, unless a *guard* decides otherwise: depool_threshold or flap
+- A real server is `serving` if it is alive, unless a guard decides otherwise: depool_threshold or flap
   damping (see `membership`). Notifications and the quorum follow `serving`.
 - A serving server `is_usable` if it is not ejected and has a weight above 0 under its override.
 - A usable server gets new connections while its `Tier` is the one that serves.

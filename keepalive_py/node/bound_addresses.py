@@ -52,7 +52,6 @@ class Binding(NamedTuple):
 class BoundAddresses(Component):
     """The daemon's component for `vip_bind_dev`; an AddressHolder.
 
-    An *address holder* is a feature that attracts clients to this node, and reports its addresses to `Node`.
     `services` returns the daemon's current services, `dataplane` is the name of the dataplane, and
     `directory` is the state directory, or "".
 

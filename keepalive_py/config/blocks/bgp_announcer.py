@@ -17,7 +17,7 @@ Write it to the side file, so that keepalived can still read the main one.
 
 The daemon does not speak BGP itself. It moves each address between three interfaces (`interface`,
 `drain_interface` and `not_announced_interface`), and a routing daemon such as BIRD exports the addresses
-accordingly. The *side file* is `keepalive_py.conf`. A *last resort* is a route with a low preference.
+accordingly. A *last resort* is a route with a low preference.
 
 A `Kind` parses the value of a line. The parser warns of words beyond its `WORDS` arguments, or of those that
 `extra_words` returns. At the end of a block, `on_finish` gets the block's `Draft`: `values` are the fields so

@@ -447,7 +447,6 @@ class VirtualServer(
     written_quorum: tuple[int, int] | None = field(default=None, compare=False, repr=False)
 
     def __post_init__(self) -> None:
-        # `IN_WORKER` marks a check that is a Python function.
         has_python_checks = any(check.IN_WORKER for rs in self.real_servers for check in rs.checks)
         object.__setattr__(self, "has_python_checks", has_python_checks)
         # Until DNS has filled it, a `dns_pool` stands among the servers as the pattern for its members.

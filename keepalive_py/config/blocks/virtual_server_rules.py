@@ -3,9 +3,8 @@
 This applies the defaults and validates the keywords against each other. Invalid combinations are reported,
 and corrected in the same way as keepalived does. `config.build` calls `build_virtual_server` for each block.
 
-A *draft* is a parsed block whose `values` are still mutable. Its `head` is what follows the block's keyword:
-the endpoint of a server, or the endpoint, fwmark or group of a service. `written` has the position of each
-field that a line has set. `report` adds a diagnostic that makes `-t` fail, and `warn` one that does not:
+A draft's `written` has the position of each field that a line has set. `report` adds a diagnostic that makes
+`-t` fail, and `warn` one that does not:
 
 - `loses`: a setting is ignored, so a reload that adds this mistake is refused.
 - `may_recur`: a reload may repeat the mistake if the running configuration has it already.

@@ -6,8 +6,7 @@ inotify event or poll -> quiet period -> compare with the baseline -> changed? -
                               +---- a file is missing, or still open ----+
 ```
 
-A `Signature` maps each path to its `Identity` (inode, size, times and mode), or to None if the file is
-missing. The *baseline* is the signature at the last reading or reported change.
+`file_signatures` describes signatures. The baseline is that at the last reading or reported change.
 
 An event only triggers a comparison with the baseline, so other files in the same directory do not count.
 Polling finds the changes that have no event here: a mount, a write to a bind-mounted file by its other name,

@@ -17,8 +17,7 @@ The types that pass between the steps:
 - `Loaded` is the parser's result: the `Config` and its diagnostics. Step 3 turns it into a `LoadedConfig`.
 - A `ConfigSnapshot` has the texts that were read. A saved configuration is loaded by parsing its snapshot.
 
-The side file is a second configuration file that is read after the main one (SIDE_FILE, or `--extra-file`). A
-candidate is a new text for one of the files that is not installed yet (`candidate`).
+A candidate is a new text for one of the files that is not installed yet (`candidate`).
 A checkout is a directory that stands for /etc/keepalived, such as a clone of the configuration's repository.
 """
 

@@ -78,7 +78,6 @@ def find_limited(config: Config, *, in_ipvs: bool) -> list[LimitedService]:
     for vs in config.virtual_servers:
         if not vs.has_limits:
             continue
-        # `slots` has an item for each service of the virtual server: several if that is a group.
         keys = tuple(slot.service.key for slot in slots(vs, config) if slot.service.key not in taken)
         if not keys:
             continue

@@ -80,7 +80,6 @@ class Needs:
         # The local addresses of each FULLNAT service, and of each `local_address_group`.
         self._local_by_service: dict[ServiceKey, tuple[Address, ...]] = {}
         self._local_by_group: dict[str | None, dict[Family, tuple[Address, ...]]] = {}
-        # `slots` has one item for each kernel service of a virtual server.
         services = [
             (vs, [slot.service.key for slot in slots(vs, config, marks)]) for vs in config.virtual_servers
         ]

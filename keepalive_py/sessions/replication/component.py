@@ -57,7 +57,7 @@ class _SettingsResult(NamedTuple):
 def _translated_services(config: Config) -> dict[PackedService, None]:
     """Return the address, protocol and port of each NAT and FULLNAT service, as an ordered set.
 
-    A virtual server with a group has several services, which `slots` yields. A fwmark has no endpoint.
+    A service by firewall mark has no endpoint.
     """
     services: dict[PackedService, None] = {}
     for vs in config.virtual_servers:

@@ -5,4 +5,6 @@
 - `kernel`, `linux`: the operations that the writer needs, and their implementation for Linux.
 - `host_interfaces`: the entry point. The VRRP state machines ask it for their addresses. It schedules a run
   of the writer after such a request, and after a change in the kernel.
+
+A *VMAC* is a macvlan interface with the virtual MAC address. Like an ipvlan, it is stacked on a *base*.
 """

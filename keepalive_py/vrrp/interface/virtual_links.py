@@ -1,8 +1,8 @@
 """Plan the virtual links of VRRP: VMACs (macvlan interfaces with a virtual MAC address) and ipvlan. Pure.
 
-A virtual link is stacked on a *base* interface. An instance needs one for each *attachment*, which is a pair
-of base interface and address family. The *primary* attachment is that of the instance itself; its addresses
-may add others. The links have the names, the mode and the sysctls that keepalived gives them.
+An instance needs a link for each *attachment*, which is a pair of base interface and address family. The
+*primary* attachment is that of the instance itself; its addresses may add others. The links have the names,
+the mode and the sysctls that keepalived gives them.
 
 For example, `interface eth0`, `virtual_router_id 51` and `use_vmac` give an IPv4 instance the macvlan
 `vrrp.51` on eth0, with the MAC address 00:00:5e:00:01:33.

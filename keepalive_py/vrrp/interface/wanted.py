@@ -51,8 +51,6 @@ NOTHING: Final = Resources({}, {})
 class Filters(NamedTuple):
     """The input for the packet filters of `firewall`.
 
-    A VMAC is a macvlan interface with the virtual MAC address, stacked on a *base* interface.
-
     - `dropped`: the addresses of `no_accept`.
     - `vmacs`, `vmacs6`: pairs of the index of a VMAC and that of its base. IGMP or MLD reports of the VMAC
       have to be sent through the base.
