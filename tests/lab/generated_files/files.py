@@ -89,6 +89,7 @@ class Writer:
         self.choose = self.random.choice
         self.sloppiness = self.choose((0, 0.05, 0.15))
         self.number, self.is_ipv6, self.has_group = 0, False, False
+        self.marks: dict[bool, set[int]] = {False: set(), True: set()}  # by `is_ipv6`
         self.defs = self.some("global_defs", 0.04, "vrrp_garp_master_delay")
         self.defs += [self.line("global_defs", "vrrp_version", "3")] if self.chance(0.7) else []
         self.defs += (
@@ -242,9 +243,13 @@ class Writer:
         self.number, self.is_ipv6 = number, self.chance(0.2)
         address = f"fd01::{number}" if self.is_ipv6 else f"10.1.{number}.1"
         written = address + (self.choose(RANGES) if self.makes_typo() else "")
+        # A mark that only the other family has is taken again, which makes another service of the same name.
+        mark = min(self.marks[not self.is_ipv6] - self.marks[self.is_ipv6], default=number)
         head = self.choose(
-            (f"{written} {self.port(80)}",) * 3 + (f"fwmark {self.port(number)}", f"group V{number}")
+            (f"{written} {self.port(80)}",) * 3 + (f"fwmark {self.port(mark)}", f"group V{number}")
         )
+        if head.startswith("fwmark"):
+            self.marks[self.is_ipv6].add(mark)
         lines = self.some("virtual_server", 0.08, "lb_algo", "lb_kind", "protocol")
         if head.startswith("fwmark") and self.chance(0.5):
             lines.append(self.line("virtual_server", "ip_family", "inet6" if self.is_ipv6 else "inet"))
