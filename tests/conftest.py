@@ -11,6 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+import tiers
 from hypothesis import HealthCheck, settings
 from isolation import guard, isolate
 from lab import needs, stalls
@@ -40,6 +41,12 @@ def suites_left_out():
     return names
 
 
+def pytest_addoption(parser):
+    parser.addoption(
+        "--tier", choices=("quick", "slow"), help="run only these unit tests; see tests/tiers.py"
+    )
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config):
     isolate(as_root=all(suite_of(Path(each).resolve()) == "traffic" for each in config.args))
@@ -48,6 +55,10 @@ def pytest_configure(config):
 
 
 def pytest_collection_modifyitems(config, items):
+    if tier := config.getoption("tier"):
+        selected = tiers.select(items, tier)
+        config.hook.pytest_deselected(items=list(set(items).difference(selected)))
+        items[:] = selected
     names = suites_left_out()
     if names and (left_out := [item for item in items if suite_of(item.path) in names]):
         items[:] = [item for item in items if suite_of(item.path) not in names]

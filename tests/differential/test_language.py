@@ -21,7 +21,6 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 
 pytestmark = [
-    pytest.mark.slow,
     pytest.mark.skipif(shutil.which("keepalived") is None, reason="there is no keepalived to compare with"),
 ]
 

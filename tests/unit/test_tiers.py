@@ -6,8 +6,10 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import tiers
 
 ROOT = Path(__file__).parents[2]
 TEST_PATH = re.compile(r"tests/[\w/.]+")
@@ -78,6 +80,22 @@ def test_an_entry_for_releases_names_a_test(entry):
         source += (ROOT / f"tests/lab/{shared_cases}.py").read_text()
     function = name.partition("[")[0]
     assert not function or f"def {function}" in source
+
+
+def test_each_slow_entry_names_a_unit_test():
+    for entry in tiers.slow_tests():
+        path, *_, function = entry.split("::")
+        assert path.startswith("tests/unit/")
+        assert re.search(rf"def {function}\(", (ROOT / path).read_text()) or "::Test" in entry, entry
+
+
+def test_the_two_tiers_together_run_each_unit_test_in_full(monkeypatch):
+    monkeypatch.setattr(tiers, "slow_tests", lambda: {"a::moved": False, "a::property": True})
+    names = ["a::quick[1]", "a::moved", *(f"a::property[{seed}]" for seed in range(4))]
+    items = [SimpleNamespace(nodeid=name, function=None) for name in names]
+    quick, slow = ([item.nodeid for item in tiers.select(items, tier)] for tier in ("quick", "slow"))
+    assert (quick, slow) == (["a::quick[1]", "a::property[0]", "a::property[1]"], names[1:])
+    assert "step tox -e slow\n" in (ROOT / ".ci/run").read_text()
 
 
 def test_the_guide_for_contributors_names_tests_that_exist():

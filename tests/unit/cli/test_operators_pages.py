@@ -16,6 +16,7 @@ from keepalive_py.cli.ctl import argument_parser
 from keepalive_py.cli.ctl import commands as ctl_commands
 from keepalive_py.control.metrics import FAMILIES
 
+parser_of_all_commands = cache(argument_parser)
 ROOT = Path(__file__).parents[3]
 PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
 QUOTED = re.compile(r"`(keepalive-ctl [^`]+)`")
@@ -52,7 +53,7 @@ def test_there_are_some() -> None:
 @pytest.mark.parametrize("command", all_commands())
 def test_a_command_of_the_pages(command: str) -> None:
     words = shlex.split(re.sub(r" N$", " 1", command.replace("SERVER", "10.0.0.5")))
-    argument_parser().parse_args(words[1:])
+    parser_of_all_commands().parse_args(words[1:])
 
 
 def test_the_page_lists_every_command_for_configurations() -> None:

@@ -129,7 +129,6 @@ def test_words_never_hold_a_blank_unless_they_were_quoted() -> None:
             assert not set(word.text) & set(BLANKS) or word.text == "d e"
 
 
-@pytest.mark.slow
 def test_random_texts_for_a_while() -> None:
     end = time.monotonic() + float(os.environ.get("FUZZ_SECONDS", "2"))
     seed = random.SystemRandom().randrange(1 << 48)
