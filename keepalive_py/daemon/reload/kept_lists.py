@@ -26,9 +26,10 @@ from keepalive_py.config.blocks.access_lists import UNREAD, AccessList
 from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.language.source import SourceProblem, matching_paths
 from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.side_file import UnmatchedBlock
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.dataclasses import replace
-from keepalive_py.net import Address, AddressRange, parse_address
+from keepalive_py.net import AddressRange, parse_address
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.stored import Json, typed
 
@@ -68,12 +69,11 @@ class KeptLists(NamedTuple):
         self, config: Config, capture: ConfigSnapshot, diagnostics: Sequence[Diagnostic]
     ) -> KeptLists:
         """Return the part that the configuration has lost by accident. `capture` has its texts."""
-        misread = _misread_files(config, diagnostics) if self.services else {}
         blocks = _blocks_by_service(config) if self.services else {}
         lost = {}
         for service, last in self.services.items():
             if service in blocks and (
-                cause := self._accident(last, blocks[service], config, capture, misread)
+                cause := self._accident(last, blocks[service], config, capture, diagnostics)
             ):
                 lost[service] = Attachment(last.names, _attaching_files(blocks[service]) or last.files, cause)
         return KeptLists({name: self.lists[name] for last in lost.values() for name in last.names}, lost)
@@ -84,12 +84,14 @@ class KeptLists(NamedTuple):
         blocks: list[VirtualServer],
         config: Config,
         capture: ConfigSnapshot,
-        misread: Mapping[str, str],
+        diagnostics: Sequence[Diagnostic],
     ) -> str:
         """Return what has taken the lists from the service with these blocks, or ""."""
         names = _list_names(blocks)
         if not names:
-            return _vanished(last.files, capture) or next(filter(None, map(misread.get, last.files)), "")
+            if last.cause in _unmatched_blocks(config):  # `last_lists` has found the block that was its own
+                return last.cause
+            return _vanished(last.files, capture) or _lacks_brace(last.files, diagnostics)
         lists = [config.allow_lists.get(name) for name in names]
         if all(each is not None and set(each.entries) <= {UNREAD} for each in lists):
             return f"allow_address_group {', '.join(names)} is empty"
@@ -151,8 +153,8 @@ NO_LISTS: Final = KeptLists({}, {})
 def last_lists(old: Config, old_capture: ConfigSnapshot, kept: KeptLists, new: Config) -> KeptLists:
     """Return the allow lists that the services of `new` had in `old`, where `kept` was in force.
 
-    A new service counts as having had the lists that it names, or those of a removed service with which it
-    shares a real server, so that a changed port does not open it.
+    A new service counts as having had the lists that it names, or those of its `_predecessor`, so that a
+    changed port does not open it.
     """
     if not old.allow_lists and not any(vs.allow_list for vs in old.virtual_servers):
         return NO_LISTS
@@ -160,12 +162,16 @@ def last_lists(old: Config, old_capture: ConfigSnapshot, kept: KeptLists, new: C
     services = {}
     old_blocks = _blocks_by_service(old)
     new_blocks = _blocks_by_service(new)
-    predecessors = _removed_services_by_server(old_blocks, new)
+    unmatched = _unmatched_blocks(new)
+    # A block that has lost its service can remain as a service of its own.
+    remains = {block.where for block in unmatched.values()}
+    staying = {service_name(vs) for vs in new.virtual_servers if vs.where not in remains}
+    removed = {service: blocks for service, blocks in old_blocks.items() if service not in staying}
+    old_heads = {vs.head for vs in old.virtual_servers} | {block.head for block in old.unmatched_blocks}
     for service, blocks in new_blocks.items():
         former = service
         if service not in old_blocks and not _list_names(blocks):
-            addresses = (rs.endpoint.address for vs in blocks for rs in vs.real_servers)
-            former = next(filter(None, map(predecessors.get, addresses)), service)
+            former = _predecessor(blocks[0], removed) or service
         if former in kept.services:
             services[service] = kept.services[former]
             continue
@@ -182,36 +188,51 @@ def last_lists(old: Config, old_capture: ConfigSnapshot, kept: KeptLists, new: C
         if kept_names:
             # A cached block can name a file from which it has moved since.
             files = tuple(path for path in _attaching_files(before) if path in old_capture.texts)
-            services[service] = Attachment(tuple(kept_names), files)
+            # Its own block has its former first line, or a new one with a typo.
+            own_blocks = (
+                description
+                for description, block in unmatched.items()
+                if block.where
+                and block.where.file in files
+                and (block.head == before[0].head or block.head not in old_heads)
+            )
+            services[service] = Attachment(tuple(kept_names), files, cause=next(own_blocks, ""))
     return KeptLists(lists, services)
 
 
-def _removed_services_by_server(
-    old_blocks: Mapping[str, list[VirtualServer]], new: Config
-) -> dict[Address, str]:
-    """Return the services with an allow list that are gone, apart from a block of the side file."""
-    unmatched = {block.where for block in new.unmatched_blocks if not block.has_main_keywords}
-    staying = {service_name(vs) for vs in new.virtual_servers if vs.where not in unmatched}
+def _predecessor(moved: VirtualServer, removed: Mapping[str, list[VirtualServer]]) -> str | None:
+    """Return the one removed service of which only the address or the port may have changed, or None.
+
+    It was in the same file, and had the same real servers.
+    """
+
+    def traits(vs: VirtualServer) -> tuple[object, ...]:
+        return vs.where and vs.where.file, {rs.endpoint.address for rs in vs.real_servers}
+
+    def is_alike(old: VirtualServer) -> bool:
+        was, now = old.endpoint, moved.endpoint
+        has_changed_both = was and now and was.address != now.address and was.port != now.port
+        return not has_changed_both and traits(old) == traits(moved)
+
+    alike = [service for service, blocks in removed.items() if is_alike(blocks[0])]
+    return alike[0] if len(alike) == 1 else None
+
+
+def _unmatched_blocks(config: Config) -> dict[str, UnmatchedBlock]:
+    """Return the blocks of the side file whose access list extends no service, each by its description."""
     return {
-        rs.endpoint.address: service
-        for service, blocks in old_blocks.items()
-        if service not in staying and _list_names(blocks)
-        for vs in blocks
-        for rs in vs.real_servers
-    }
-
-
-def _misread_files(config: Config, diagnostics: Iterable[Diagnostic]) -> dict[str, str]:
-    """Return the files in which a `waddr_group_name` may have no effect, each with the cause."""
-    causes = {
-        block.where.file: f"{block.title} in {block.where.file} matches no service"
+        f"{block.title} in {block.where.file} matches no service": block
         for block in config.unmatched_blocks
         if block.where is not None and block.has_access_list and not block.has_main_keywords
     }
+
+
+def _lacks_brace(paths: Sequence[str], diagnostics: Iterable[Diagnostic]) -> str:
+    """Describe the first of these files in which one block may have swallowed the next; else return ""."""
     for diagnostic in diagnostics:
-        if diagnostic.code == "missing-brace" and diagnostic.subject is not None:
-            causes[diagnostic.subject.file] = f"{diagnostic.subject.file} lacks a brace"
-    return causes
+        if diagnostic.code == "missing-brace" and diagnostic.subject and diagnostic.subject.file in paths:
+            return f"{diagnostic.subject.file} lacks a brace"
+    return ""
 
 
 def _add(lists: dict[str, LastList], name: str, last: LastList) -> str:

@@ -43,6 +43,7 @@ ACCIDENTS = {
     "a deleted side file": (IN_SIDE, {SIDE: None}),
     "a deleted side file and a new port": (IN_SIDE, {MAIN: service(port=81), SIDE: None}),
     "a new port in the main file alone": (IN_SIDE, {MAIN: service(port=81)}),
+    "a typo in the first line of the extension": (IN_SIDE, {SIDE: LIST + EXTENSION.replace(" 80 ", " 88 ")}),
     "a list that swallows the next block": (IN_SIDE, {SIDE: LIST.removesuffix("}\n") + EXTENSION}),
     "a blank side file": (IN_SIDE, {SIDE: "\n"}),
     "a deleted file of a pattern": (NESTED, {"acl/a.conf": None}),
@@ -60,6 +61,14 @@ ON_PURPOSE = {
         {MAIN: "include acl/*.conf\n" + service(), "acl/a.conf": None},
     ),
     "a new port without the keyword": (IN_MAIN, {MAIN: LIST + service(port=81)}),
+    "another service in place of a deleted file's": (
+        {MAIN: "include acl/*.conf\n", "acl/a.conf": LIST + service(ATTACHED)},
+        {MAIN: "include acl/*.conf\n" + service(port=81), "acl/a.conf": None},
+    ),
+    "a removed keyword beside a stale block": (
+        {MAIN: service(), SIDE: LIST + EXTENSION + EXTENSION.replace(" 80 ", " 81 ")},
+        {SIDE: LIST + EXTENSION.replace(" 80 ", " 81 ")},
+    ),
     "a comment in place of the side file": (IN_SIDE, {SIDE: "# none\n"}),
     "a removed include": (IN_BLOCK, {MAIN: LIST + service(), "acl/a.conf": None}),
     "a list that was always empty": (
@@ -221,3 +230,12 @@ async def test_a_template_whose_values_lose_their_entries_keeps_the_list(node):
             template=template, values=values, sockets=False, strict=False, options=node.options
         ) as lb:
             assert admitted(lb.runtime.running.config) == OFFICE
+
+
+async def test_services_with_the_same_servers_each_keep_their_own_list_at_a_new_address(node):
+    main = service(port=80) + service(port=81)
+    await node.restart({MAIN: main, SIDE: LIST + EXTENSION.replace(" 80 ", " 81 ")})
+    node.write({MAIN: main.replace("192.0.2.10", "192.0.2.11")})
+    async with node.started():
+        services = node.runtime.running.config.virtual_servers
+        assert [(vs.endpoint.port, bool(vs.allow_list)) for vs in services] == [(80, False), (81, True)]
