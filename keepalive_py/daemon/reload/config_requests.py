@@ -169,7 +169,6 @@ class ConfigRequests:
         return {
             **preview,
             "failed_trials": failures,
-            "held_files": self._life_cycle.held_files(loaded),
             "reverted_files": self._life_cycle.reverted_files(loaded),
             "removed_services": removed[:MAX_SHOWN],
         }

@@ -214,10 +214,6 @@ class LifeCycle:
         reverted = [self._hold_store.reverted(hold, files.capture) for hold in holds]
         return sorted({path for paths in reverted for path in paths}) if all(reverted) else []
 
-    def held_files(self, files: LoadedConfig) -> list[str]:
-        """Return the files that are on hold."""
-        return sorted({path for hold in self._hold_store.on(files.capture) for path in hold.edit})
-
     def with_held_edits(self, validation: Validation, files: LoadedConfig) -> Validation:
         """If the refusal offers a confirmation, add which undone edits that would bring back."""
         offers_confirmation = "--confirm" in validation.remedy or validation.pending is not None

@@ -188,7 +188,7 @@ async def test_git_takes_the_revert_of_another_commit_for_no_correction(live_dae
     options = Options(control=control, state_directory=str(clone.with_name("state")))
     lb = await live_daemon(clone / "keepalived.conf", options=options)
     commit({"shop.conf": SERVICE % "weight 9"})
-    commit({"blog.conf": blog % "weight 2"})
+    commit({"shop.conf": SERVICE % "weight 9" + "# comment\n", "blog.conf": blog % "weight 2"})
     for command in ((DEPLOY, clone), ("keepalive-ctl", "config", "rollback", "1")):
         (await asyncio.to_thread(run, *command)).check_returncode()
 

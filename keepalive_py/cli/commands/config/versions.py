@@ -158,9 +158,8 @@ def print_preview(preview: Json, args: argparse.Namespace, refusals: TextIO | No
         print_warnings(preview)
         for failure in preview.get("failed_trials", ()):
             print(f"warning: a reload would be refused, or bring back an edit that is on hold: {failure}")
-        if reverted := preview.get("reverted_files"):  # examples/git/deploy reads these lines
-            for label, paths in (("reverted", reverted), ("still on hold", preview["held_files"])):
-                print("\n".join(f"{label}: {path}" for path in paths))
+        for path in preview.get("reverted_files", ()):  # examples/git/deploy looks for this line
+            print(f"reverted: {path} is as it was before the edit that was rolled back")
         if preview["refused"] or preview["pending_confirmation"]:
             reasons = "\n  ".join(reason_lines(preview["refused"] or "", preview.get("reasons", ())))
             effect = f"be refused: {reasons}" if preview["refused"] else "wait for confirmation"
