@@ -121,7 +121,7 @@ def test_a_repeated_drain_listens_anew_and_leaves_the_earlier_one(pair):
     assert pair.command(0, DRAIN).returncode == 0
     assert pair.command(1, f"{DRAIN} --force").returncode == 0
     for _ in range(2):
-        done = pair.command(0, DRAIN)
+        done = pair.command(0, DRAIN.replace("30s", "1s"))
         assert (done.returncode, "this node stays out" in done.stderr) == (1, True), done
         assert reasons(pair, 0) == ["job"]
         pair.daemons[0].stop()
@@ -150,3 +150,7 @@ def test_undrain_fails_while_the_drain_of_another_address_keeps_the_sync_group_o
             5,
             True,
         )
+    assert pair.command(0, f"drain --vip {VIPS['shop']} --reason operator").returncode == 0
+    for vip in VIPS.values():  # a script's loop gets to its end
+        assert pair.command(0, f"undrain --vip {vip} --reason operator").returncode == 0
+    assert reasons(pair, 0) == []

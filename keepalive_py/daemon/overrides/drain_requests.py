@@ -56,7 +56,7 @@ class DrainRequests:
         self._require_managed(name)
         successor_seconds = request.get("successor_seconds")
         if name == ALL:
-            await self._successors.note_roles()
+            await self._successors.note_instances()
         now = time.time()
         expires_at = now + request["seconds"] if request["seconds"] else 0.0  # 0: never
         drain = Drain(by, request["reason"], now, expires_at, bool(request.get("keep_others")))
@@ -99,15 +99,17 @@ class DrainRequests:
         await self._node.drains.save()
         return {
             "deleted": [_as_json(name, drain) for drain in deleted],
-            **self._describe_remaining(name),
+            **self._describe_remaining(name, ended_reason=reason),
             "persisted": not self._node.drains.has_failed,
         }
 
-    def _describe_remaining(self, name: str) -> Json:
+    def _describe_remaining(self, name: str, ended_reason: str | None = None) -> Json:
         """Return the fields that describe the drains which a deletion has left.
 
         `kept` are those of the same name, and `prevailing` the others that take one of its addresses away.
-        `still_drained` has both, unless one of the target's addresses is free of drains.
+        `still_drained` has both, unless one of the target's addresses is free of drains. A script that ends
+        the drains of an instance's addresses one by one must get to the last. So the drain of another address
+        does not count if it has the `ended_reason`.
         """
         now = time.time()
         drains = self._node.drains
@@ -122,7 +124,8 @@ class DrainRequests:
         other_names = sorted({other for names in causes for other in names} - {name})
         kept = [_as_json(name, drain) for drain in drains.all_of(name, now)]
         prevailing = [_as_json(other, drain) for other in other_names for drain in drains.all_of(other, now)]
-        is_drained = bool(kept) or all(causes)
+        are_next = name != ALL and all(row["vip"] and row["reason"] == ended_reason for row in prevailing)
+        is_drained = bool(kept) or (all(causes) and not are_next)
         return {
             "kept": kept,
             "prevailing": prevailing,

@@ -33,7 +33,9 @@ from keepalive_py.vrrp.component import InstanceView, VrrpComponent
 __all__ = ["Successors"]
 
 POLL_INTERVAL: Final = 0.2  # seconds
-MIN_SECONDS: Final = 3.0  # a backup needs up to a second to take over, and an unfit one up to three
+# An instance knows after about six advert intervals whether it hears a master. It cannot listen at all while
+# its link is down, so after this many the result is unknown.
+MAX_INTERVALS: Final = 12
 # The states of a watch, as the API shows them.
 PENDING: Final = "pending"
 HEARD: Final = "heard"
@@ -56,28 +58,25 @@ class Successors(Component):
         self._node = node
         self._event_log = event_log
         self._on_drain_ended = on_drain_ended
-        # The instances that the drain of the node has taken out, each with its state before that.
-        self._roles: dict[str, str] = {}
+        self._taken_out: set[str] = set()  # the instances that would serve without the drain of the node
         self._results: dict[Drain, dict[str, str]] = {}
         self._replaced: dict[Drain, Sequence[Drain]] = {}  # by each drain whose watch is pending
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def note_roles(self) -> None:
-        """Remember the state of each instance before a drain of the node.
+    async def note_instances(self) -> None:
+        """Before a drain of the node, remember which instances it takes out.
 
-        A backup counts too, because it may be about to take over. A repeated drain keeps the earlier roles.
-        After a restart they are unknown, and an instance without another fault counts as a backup.
+        A backup counts too, because it may be about to take over. So does an instance that an earlier drain
+        of the node has taken out, or after a restart one that has no other fault.
         """
         await self._vrrp.refresh()
-        roles = {}
-        for view in self._vrrp.views():
-            if view.status.get("state") in ("MASTER", "BACKUP"):
-                roles[view.name] = view.status["state"]
-                continue
-            has_no_other_fault = view.status.get("faults", {}).keys() <= {"yield"}
-            if (view.name in self._roles or has_no_other_fault) and self._is_out_by_node_drain(view):
-                roles[view.name] = self._roles.get(view.name, "BACKUP")
-        self._roles = roles
+        self._taken_out = {view.name for view in self._vrrp.views() if self._would_serve(view)}
+
+    def _would_serve(self, view: InstanceView) -> bool:
+        if view.status.get("state") in ("MASTER", "BACKUP"):
+            return True
+        has_no_other_fault = view.status.get("faults", {}).keys() <= {"yield"}
+        return (view.name in self._taken_out or has_no_other_fault) and self._is_out_by_node_drain(view)
 
     def _is_out_by_node_drain(self, view: InstanceView) -> bool:
         drained_names = self._node.drains.current
@@ -89,16 +88,16 @@ class Successors(Component):
         return ALL in drained_names or "yield" in view.status.get("faults", {})
 
     def watch(self, drain: Drain, seconds: float, replaced: Sequence[Drain]) -> None:
-        """Begin to watch a drain of the node, for at most `seconds`."""
+        """Begin to watch a drain of the node. An instance without a known peer listens only for `seconds`."""
         present = self._node.drains.all_of(ALL, time.time())
         self._results = {other: result for other, result in self._results.items() if other in present}
-        if not self._roles:
+        if not self._taken_out:
             return
         # A replaced drain that is still watched has not succeeded, and only passes on what it has replaced.
         self._replaced[drain] = [earlier for old in replaced for earlier in self._replaced.get(old, [old])]
         self._vrrp.listen_again()
-        self._set_result(drain, PENDING, list(self._roles))
-        task = start_task(self._run(drain, max(seconds, MIN_SECONDS)), self.name)
+        self._set_result(drain, PENDING, sorted(self._taken_out))
+        task = start_task(self._run(drain, seconds), self.name)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         task.add_done_callback(lambda _: self._replaced.pop(drain, None))
@@ -113,31 +112,22 @@ class Successors(Component):
 
     async def _run(self, drain: Drain, seconds: float) -> None:
         now = asyncio.get_running_loop().time
-        deadline = now() + seconds
+        began = now()
         while True:
             await asyncio.sleep(POLL_INTERVAL)
             await self._vrrp.refresh()
             if drain not in self._node.drains.all_of(ALL, time.time()):
                 return
-            is_late = now() >= deadline
-            unheard = [
-                view for view in self._vrrp.views() if view.name in self._roles and not _hears_master(view)
-            ]
-            if deserted := [view.name for view in unheard if self._lacks_successor(view, is_late=is_late)]:
+            views = (view for view in self._vrrp.views() if view.name in self._taken_out)
+            unheard = [view for view in views if not _hears_master(view)]
+            if deserted := [view.name for view in unheard if view.has_heard_peer and _knows_silence(view)]:
                 await self._end(drain, f"no other node has taken over vrrp_instance {abbreviate(deserted)}")
                 return
             names = [view.name for view in unheard]
-            if is_late or all(map(_knows_silence, unheard)):
+            if not any(_may_still_hear(view, now() - began, seconds) for view in unheard):
                 self._set_result(drain, NOT_VERIFIED if unheard else HEARD, names)
                 return
             self._set_result(drain, PENDING, names)
-
-    def _lacks_successor(self, view: InstanceView, *, is_late: bool) -> bool:
-        """Tell whether the drain must end. A backup may only be waiting for its master's next advert, so the
-        end of the caller's time is not enough for it."""
-        return view.has_heard_peer and (
-            _knows_silence(view) or (is_late and self._roles[view.name] == "MASTER")
-        )
 
     async def _end(self, drain: Drain, why: str) -> None:
         present = self._node.drains.all_of(ALL, time.time())
@@ -164,3 +154,10 @@ def _hears_master(view: InstanceView) -> bool:
 def _knows_silence(view: InstanceView) -> bool:
     """Tell whether the instance has listened for long enough to know that no other node is master."""
     return view.status.get("state") == "FAULT" and view.status.get("other_master") is False
+
+
+def _may_still_hear(view: InstanceView, waited: float, seconds: float) -> bool:
+    """Tell whether to go on listening. The caller's `seconds` count only if no peer is known."""
+    interval = max(view.status.get("advert_interval_seconds", 0.0), 1.0)
+    limit = MAX_INTERVALS * interval
+    return not _knows_silence(view) and waited < (max(limit, seconds) if view.has_heard_peer else seconds)

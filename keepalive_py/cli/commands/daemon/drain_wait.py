@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands.daemon.describe import override_target
-from keepalive_py.cli.commands.daemon.override_lines import ending_commands, summary
+from keepalive_py.cli.commands.daemon.override_lines import ending_commands, named_socket, summary
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import parse_address
@@ -70,7 +70,7 @@ def progress_of(listing: Row, target: Row, created: Sequence[Row]) -> Progress:
     # The drain of the whole node is listed with the address "".
     vip = "" if target["node"] else str(parse_address(target["vip"]))
     drains = [drain for drain in listing["addresses"] if drain["vip"] == vip]
-    successor = _successor_of(created[0], drains) if created else None
+    successor = _successor_of(created[0], drains, named_socket(target)) if created else None
     if not drains:
         raise KeepaliveError(f"{vip or 'the node'} is no longer drained")
     return _progress_of_addresses(drains[0], successor)
@@ -94,7 +94,7 @@ def _progress_of_servers(listing: Row, created: Sequence[Row]) -> Progress:
     return Progress(False, f"{pluralize(count, 'connection')} left{where}")
 
 
-def _successor_of(created: Row, drains: list[Row]) -> Row | None:
+def _successor_of(created: Row, drains: list[Row], control: str) -> Row | None:
     """Return the daemon's watch for another VRRP master, or None if the drain has never had one.
 
     Raises KeepaliveError if the watched drain has ended.
@@ -109,12 +109,12 @@ def _successor_of(created: Row, drains: list[Row]) -> Row | None:
             own["successor"] or {"state": "not_verified", "evidence": "the watch for a successor was lost"}
         )
     lines = [
-        "the drain has ended, and no other node was heard to take over as VRRP master",
+        "this command's drain has ended, and no other node was heard to take over as VRRP master",
         "  hint: run `keepalive-ctl vrrp` on the peer, which may be drained or down, or use --force",
     ]
     if drains:
-        lines.append(f"this node stays out: {summary(drains[0])}")
-        lines += [f"  to bring it back: {command}" for command in ending_commands(drains)]
+        lines.append(f"this node stays out by an earlier drain: {summary(drains[0])}")
+        lines += [f"  to bring it back: {command}" for command in ending_commands(drains, control)]
     raise KeepaliveError("\n".join(lines))
 
 

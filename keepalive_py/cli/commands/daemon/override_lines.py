@@ -5,10 +5,12 @@ The daemon may be of an older release, so newer fields are read with `get`.
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
+from keepalive_py.cli.client import VARIABLE
 from keepalive_py.cli.commands.daemon.describe import (
     override_action,
     override_author,
@@ -17,6 +19,7 @@ from keepalive_py.cli.commands.daemon.describe import (
 )
 from keepalive_py.cli.terminal import format_duration
 from keepalive_py.control.ending_command import ending_command
+from keepalive_py.daemon.paths import control_name
 
 MAX_LINES: Final = 10  # of one kind
 NOT_WAITED: Final = "not verified: clients may still arrive here; --wait waits for the withdrawal"
@@ -115,6 +118,12 @@ def still_drained(reply: Mapping[str, Any]) -> list[Row]:
     """Return the drains that keep the target of a deletion out. An older daemon names only those it kept."""
     drains = reply.get("still_drained", reply.get("kept", ()))
     return [drain for drain in drains if drain["action"] == "drain"]
+
+
+def named_socket(arguments: Mapping[str, Any]) -> str:
+    """Return the --control of a command's arguments, or "" if a further command would find it by default."""
+    control: str = arguments.get("control", "")
+    return "" if control == (os.environ.get(VARIABLE) or control_name()) else control
 
 
 def ending_commands(overrides: list[Row], control: str = "") -> list[str]:

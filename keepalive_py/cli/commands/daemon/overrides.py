@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from keepalive_py.cli.client import VARIABLE, Client, RequestRejected, asking, control_argument
+from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.commands.daemon.describe import override_action, override_target, seconds_left
 from keepalive_py.cli.commands.daemon.drain_wait import POLL_INTERVAL, wait_drained
@@ -27,13 +27,13 @@ from keepalive_py.cli.commands.daemon.override_lines import (
     deletion_lines,
     ending_commands,
     limited,
+    named_socket,
     reach_lines,
     result_lines,
     still_drained,
 )
 from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, table
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES
-from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
 
 # Another drain keeps the target of `undrain` out. Scripts must not retry, which could end that drain.
@@ -245,8 +245,7 @@ def undrain(client: Client, args: argparse.Namespace) -> int:
 
 
 def report_still_drained(reply: Mapping[str, Any], args: argparse.Namespace) -> int:
-    is_default_socket = args.control == (os.environ.get(VARIABLE) or control_name())
-    commands = ending_commands(still_drained(reply), "" if is_default_socket else args.control)
+    commands = ending_commands(still_drained(reply), named_socket(vars(args)))
     target = args.server or args.vip or "the node"
     sys.stdout.flush()  # so that a log with both streams has them in order
     print(
