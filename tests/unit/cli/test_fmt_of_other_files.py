@@ -7,6 +7,7 @@ import pytest
 import yaml
 
 from keepalive_py.cli import ctl
+from keepalive_py.cli.commands.config.fmt import is_configuration
 
 ROOT = Path(__file__).parents[3]
 OTHER_FILES = {
@@ -16,6 +17,9 @@ OTHER_FILES = {
     "rsyslog": "if $programname == 'Keepalived' then {\n\t/var/log/keepalived.log\n\tstop\n}\n",
     "nginx": "upstream shop {\n  server 10.0.0.1;\n  keepalive 16;\n}\n",
     "haproxy": "global\n  maxconn 9\ndefaults\n  mode tcp\n  timeout client 5s\nlisten a\n  bind :80\n",
+    "old rsyslog": "  $ModLoad imfile\n  $InputFileName /var/log/keepalived.log\n",
+    "nginx includes": "  include a.conf;\n  include b.conf;\n",
+    "comments": "  # nothing yet\n\n\n",
     "sysctl": "net.ipv4.ip_nonlocal_bind = 1\n\n\nnet.ipv4.ip_forward = 1\n",
     "logrotate": "/var/log/keepalived.log {\n  weekly\n}\n",
 }
@@ -42,10 +46,9 @@ def test_an_included_part_is_formatted(text, tmp_path):
     assert file.read_text() != text
 
 
-def test_no_example_is_taken_for_a_foreign_file(capsys):
+def test_no_example_is_taken_for_a_foreign_file():
     files = [*ROOT.glob("examples/**/keepalive*.conf"), ROOT / "tests/lab/everything.conf"]
-    ctl.main(["config", "fmt", "--check", *map(str, files)])
-    assert capsys.readouterr().err == ""
+    assert [file for file in files if not is_configuration(file.read_text())] == []
 
 
 def test_the_hook_selects_only_our_files_by_default():

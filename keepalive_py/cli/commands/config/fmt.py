@@ -24,9 +24,10 @@ from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.text import encode_text
 
 COMMENT: Final = re.compile(r"[#!].*")
-# An include, a definition, a condition or a loop of the preprocessor, or an address in a list.
-OTHER_FIRST_WORD: Final = re.compile(
-    r"include[a-z_]*|[$@~].*|[\d./-]+|[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:./-]*"
+OTHER_LINE: Final = re.compile(
+    r"include[a-z_]*\s.*"
+    r"|\$\w+\s*=.*|\$\{?\w+\}?|[@~].*"  # a definition, its use, a condition or a loop of the preprocessor
+    r"|(?:[\d./-]+|[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:./-]*)(?:\s.*)?"  # an address in a list
 )
 
 
@@ -63,10 +64,11 @@ def format_file(file: str, handle: Callable[[str, str, str], int]) -> int:
     try:
         text = read_input(file)
         # A pattern such as *.conf also selects the files of other programs, which formatting would damage.
-        if handle is not print_text and file != "-" and not is_configuration(text):
+        after = format_text(text)
+        if handle is not print_text and file != "-" and after != text and not is_configuration(text):
             print(f"{file}: left alone, because it does not look like keepalived.conf", file=sys.stderr)
             return 0
-        return handle(file, text, format_text(text))
+        return handle(file, text, after)
     except BrokenPipeError:  # an error of the output, not of the file
         raise
     except OSError as error:
@@ -79,14 +81,14 @@ def is_configuration(text: str) -> bool:
     keywords = language(REGISTRY).owners
     known = unknown = depth = 0
     for line in text.removeprefix("\ufeff").splitlines():
-        code = COMMENT.sub("", line)
-        word = re.split(r"[\s{}]", code.strip())[0]
+        code = COMMENT.sub("", line).strip()
+        word = re.split(r"[\s{}]", code)[0]
         if word and depth <= 0:
-            is_known = word in keywords or bool(OTHER_FIRST_WORD.fullmatch(word))
+            is_known = (word in keywords or bool(OTHER_LINE.fullmatch(code))) and not code.endswith(";")
             known += is_known
             unknown += not is_known
         depth += code.count("{") - code.count("}")
-    return known > unknown or not unknown
+    return known > unknown
 
 
 def print_text(_file: str, _text: str, after: str) -> int:
