@@ -12,6 +12,7 @@
 | `values` | how a value is written, so that it is read as that value |
 | `keywords`, `additions`, `servers`, `services` | the operations, which turn a request into splices of text |
 | `lists`, `placement`, `pools` | the entries of lists; where a new line goes; what a new server inherits |
+| `inherited` | how a check from the pool gives way to one that is set |
 | `findings`, `effects` | where the result does less than the user means |
 | `copies`, `mentions` | the copy of a block for `--like`, and the addresses to replace in it |
 | `session` | applies operations in memory for each node, and validates the result with the parser |

@@ -23,6 +23,7 @@ from keepalive_py.editing.layout import Layout
 from keepalive_py.editing.mentions import Renaming
 from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.placement import insert
+from keepalive_py.editing.pools import canonical
 from keepalive_py.editing.scopes import Scope, select_scopes
 from keepalive_py.editing.session import Node
 from keepalive_py.editing.values import Request
@@ -87,10 +88,16 @@ class _NewBlock:
         step = self._steps[-1]
         head = lists.head_of(self._node.layout, self._keyword, step)
         existing = self._blocks(step)
+        if like is not None and not takes_name(self._keyword):
+            raise EditError(
+                f"only a block with a name can be like another, and `{self._keyword.name}` has none"
+            )
         if takes_name(self._keyword) or not self._keyword.repeated:
             path = "/".join(self._steps)
             if existing:
                 self._require_settings(existing[0], path, settings)
+                if like is not None:
+                    self._compare_with_original(existing[0], like, settings)
                 return
         else:  # only their settings tell such blocks apart
             if len(step.split()) > 1:
@@ -122,6 +129,28 @@ class _NewBlock:
                 f"{where}: `{block.line.raw}` exists with another `{differing[0]}`: set that instead"
             )
 
+    def _originals(self, like: str) -> list[Entry]:
+        name = like.removeprefix(f"{self._keyword.name} ")
+        return self._blocks(f"{self._keyword.name} {name}") if name.strip() else []
+
+    def _compare_with_original(self, block: Entry, like: str, settings: Settings) -> None:
+        """Have the findings say if a block that exists is not what a copy would be."""
+        own = {*OWNED_LISTS, *(re.split("[/ ]", path)[0] for path in settings)}
+
+        def lines(entry: Entry) -> set[tuple[str, str]]:
+            return {(line.keyword, canonical(line)) for line in entry.children if line.keyword not in own}
+
+        summary = f"`{block.line.raw}` exists already, and there is no `{like}` to compare it with"
+        advice = "check the name after --like"
+        if originals := self._originals(like):
+            differing = sorted({keyword for keyword, _ in lines(block) ^ lines(originals[0])})
+            if not differing:
+                return
+            summary = f"`{block.line.raw}` exists already, and differs from {like} in {', '.join(differing)}"
+            advice = "set these, or unset the block and add it again"
+        finding = warning("not-copied", summary, self._node.layout.place(block.line.span), advice)
+        self._node.remarks.append(lambda _: [finding])
+
     def _insert_empty(self, head: str) -> None:
         layout = self._node.layout
         scope, missing = descend(layout, self._scope, self._steps, self._keywords)
@@ -130,11 +159,7 @@ class _NewBlock:
     def _insert_copy(self, head: str, like: str, path: str, settings: Settings) -> None:
         layout = self._node.layout
         name = like.removeprefix(f"{self._keyword.name} ")
-        if not takes_name(self._keyword):
-            raise EditError(
-                f"only a block with a name can be like another, and `{self._keyword.name}` has none"
-            )
-        originals = self._blocks(f"{self._keyword.name} {name}") if name.strip() else []
+        originals = self._originals(like)
         if not originals:
             raise UnknownTarget(f"{layout.main.file} has no {self._keyword.name} `{name}` to copy")
         original = originals[0]

@@ -27,6 +27,7 @@ from keepalive_py.editing.errors import EditError
 from keepalive_py.editing.layout import Layout
 from keepalive_py.editing.mentions import Renaming
 from keepalive_py.editing.outline import Entry
+from keepalive_py.editing.pools import WRITTEN_MARK
 from keepalive_py.editing.server_index import SERVER_KEYWORDS
 
 __all__ = ["copy_of"]
@@ -44,22 +45,30 @@ def copy_of(
     values: Mapping[Entry, str],
     renaming: Renaming,
     overridden: Collection[Entry],
+    omitted: Collection[Entry] = (),
 ) -> str:
     """Return the text of a copy of `block` with the new `head`. Raises EditError.
 
     - `values`: new values for some lines of the block.
     - `renaming`: replaces the original's address and port in all lines.
     - `overridden`: lines that the caller will set afterwards, so it does not matter what they name.
+    - `omitted`: entries of the block that the copy does not get.
     """
     layout.require_editable_entry(block)
+    for inner in omitted:
+        _require_in_text(layout, block, inner)
+    gone = {line for inner in omitted for line in (inner, *inner.descendants())}
+    values = {inner: value for inner, value in values.items() if inner not in gone}
     for inner in block.descendants():
-        is_copied = inner not in overridden and inner not in values
+        is_copied = inner not in overridden and inner not in values and inner not in gone
         if is_copied and _is_ambiguous(block, inner, renaming):
             raise _ambiguity_error(layout, block, inner)
         is_renamed = is_copied and renaming.applied(inner.line.raw) != inner.line.raw
         if inner in values or is_renamed:
             _require_in_text(layout, block, inner)
-    return f"{block.keyword} {head}{renaming.applied(_body(layout, block, values))}"
+    # Whoever names an original has chosen its checks, so they are not marked as inherited.
+    body = WRITTEN_MARK.sub("", _body(layout, block, values, omitted))
+    return f"{block.keyword} {head}{renaming.applied(body)}"
 
 
 def _is_ambiguous(block: Entry, inner: Entry, renaming: Renaming) -> bool:
@@ -119,7 +128,7 @@ def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
         )
 
 
-def _body(layout: Layout, block: Entry, values: Mapping[Entry, str]) -> str:
+def _body(layout: Layout, block: Entry, values: Mapping[Entry, str], omitted: Collection[Entry]) -> str:
     """Return the block's text after its head, with the new `values`.
 
     A comment after the head or the opening brace describes the original, and is left out.
@@ -128,7 +137,8 @@ def _body(layout: Layout, block: Entry, values: Mapping[Entry, str]) -> str:
     document = layout.document(block.file)
     start = document.end_of(block.line)
     # The offsets of the splices count from `start`, because they are applied to the body alone.
-    splices = []
+    removals = map(layout.remove, omitted)
+    splices = [each._replace(start=each.start - start, end=each.end - start) for each in removals]
     for entry, value in values.items():
         words = entry.line.words
         keyword_width = words[1].span.column - words[0].span.column  # with the space after it

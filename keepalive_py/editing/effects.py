@@ -29,7 +29,7 @@ from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.scopes import Scope, select_scopes, top_grammar
 from keepalive_py.editing.server_index import value_of
 
-__all__ = ["ambiguity", "lines_that_remain", "lines_with_precedence"]
+__all__ = ["lines_that_remain", "lines_with_precedence"]
 
 # The fields that a block gets from the blocks around it.
 INHERITED: Final = {
@@ -50,12 +50,6 @@ GLOBAL_DEFAULTS: Final = {
 }
 # By the block that defines something: the list that tracks it.
 TRACKED_BY: Final = {block: tracking for tracking, (block, _) in DEFINITIONS.items()}
-
-
-def ambiguity(error: EditError) -> Diagnostic:
-    return warning(
-        "ambiguous-path", "one block has this value already, and the others stay", None, str(error)
-    )
 
 
 def lines_with_precedence(

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal
 
+from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics
@@ -29,7 +30,9 @@ from keepalive_py.editing.reports import warnings_of
 from keepalive_py.net import Address
 
 __all__ = [
+    "ROUTE_SELECTORS",
     "Finding",
+    "destination_of",
     "finding_of",
     "new_findings",
     "note",
@@ -39,6 +42,8 @@ __all__ = [
     "warning",
 ]
 
+# Routes to one destination that differ in one of these attributes serve different purposes.
+ROUTE_SELECTORS: Final = ("table", "priority", "tos", "src")
 SEVERITIES: Final[Mapping[Severity, Literal["note", "warning", "error"]]] = {
     Severity.NOTE: "note",
     Severity.WARNING: "warning",
@@ -99,6 +104,8 @@ def new_findings(
     of_model = [
         *_added(_lint(before.config), _lint(after.config)),
         *_addresses_without_instance(before.config, after.config),
+        *_added(_claimed_twice(before.config), _claimed_twice(after.config)),
+        *_other_transports(before.config, after.config),
     ]
     findings = [
         *(each for each in of_parser if each.severity is not Severity.NOTE and each.code != "own-keyword"),
@@ -154,6 +161,54 @@ def _addresses_without_instance(before: Config, after: Config) -> Iterator[Diagn
                     vs.where,
                     f"add it with `keepalive-ctl config add {path} {address}`, or remove the service",
                 )
+
+
+def _claimed_twice(config: Config) -> list[tuple[str, Diagnostic]]:
+    """Warn of an address that is twice on one interface, and of routes that differ only in their way."""
+    owners: dict[object, str] = {}
+    found = []
+    for name, instance in config.vrrp_instances.items():
+        claims: list[tuple[str, object, str]] = [
+            (str(line.address), line.interface or instance.interface, keyword)
+            for keyword, lines in (
+                ("virtual_ipaddress", instance.virtual_addresses),
+                ("virtual_ipaddress_excluded", instance.excluded_addresses),
+            )
+            for line in lines
+        ]
+        for route in instance.virtual_routes:
+            selectors = [dict(route.attributes).get(each) for each in ROUTE_SELECTORS]
+            what = f"a route to {destination_of(route) or 'default'}"
+            claims.append((what, (route.family, *selectors), "virtual_routes"))
+        for what, scope, keyword in claims:
+            place = f"`vrrp_instance {name}/{keyword}`"
+            if first := owners.get((what, scope)):
+                summary = f"{what} is in {first}, and again in {place}"
+                found.append(("", warning("listed-twice", summary, instance.where, "unset one of them")))
+            owners.setdefault((what, scope), place)
+    return found
+
+
+def destination_of(route: VirtualRoute) -> object:
+    """Return the destination of a route, or None for a default route, however that is written."""
+    return route.destination if route.destination and route.destination.network.prefixlen else None
+
+
+def _other_transports(before: Config, after: Config) -> Iterator[Diagnostic]:
+    """Warn of an instance that gains its first unicast peer, or loses its last."""
+    for name, new in after.vrrp_instances.items():
+        old = before.vrrp_instances.get(name)
+        if old is None or bool(old.unicast_peers) == bool(new.unicast_peers):
+            continue
+        summary = f"{name} has no `unicast_peer` left, so it stops sending unicast adverts"
+        advice = "a node that does not get its adverts becomes a second master: change all nodes alike"
+        if new.unicast_peers:
+            peers = ", ".join(str(peer.address) for peer in new.unicast_peers)
+            summary = f"{name} stops sending multicast adverts, and sends them only to {peers}"
+            advice = (
+                "a node that does not get its adverts becomes a second master: list all others, on each node"
+            )
+        yield warning("changes-transport", summary, new.where, advice)
 
 
 def _vrrp_addresses(config: Config) -> set[Address]:

@@ -39,10 +39,6 @@ OWN_OPERATIONS: Final = {
 COUNTER: Final = re.compile(r"\d|(?<![A-Za-z])[A-Za-z](?![A-Za-z])")
 
 
-class Ambiguous(EditError):
-    """A step selects several blocks."""
-
-
 class Matches(NamedTuple):
     """The entries that a step selects, in the main file and in the side file."""
 
@@ -162,7 +158,10 @@ def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> S
     if len(entries) > 1 and not keyword.kind.merged:
         positions = ", ".join(layout.position(entry.line.span) for entry in entries)
         choice = f"{keyword.name} 1" if keyword.kind.head is None else entries[0].line.raw
-        raise Ambiguous(f"`{step}` is ambiguous ({positions}): name one, as in `{choice}`")
+        remedy = f"name one, as in `{choice}`"
+        if takes_name(keyword) and len({entry.line.text(1) for entry in entries}) == 1:
+            remedy = "the blocks have the same name, so rename or remove one by hand"
+        raise EditError(f"`{step}` is ambiguous ({positions}): {remedy}")
     # The side file can add to a top-level block only if repeated blocks are merged, as for `global_defs`.
     # `side_head` is the line that would open the block there, or "" if that is impossible.
     side_head = keyword.name if keyword.kind.merged and scope.parent is None else ""

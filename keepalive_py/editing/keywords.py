@@ -22,9 +22,8 @@ of the blocks that are missing below it.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import count
+from functools import partial
 from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
@@ -34,10 +33,9 @@ from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Ignored, Lines
 from keepalive_py.editing import lists
 from keepalive_py.editing.document import NewLine, Splice, nested
-from keepalive_py.editing.effects import ambiguity, lines_that_remain, lines_with_precedence
+from keepalive_py.editing.effects import lines_that_remain, lines_with_precedence
 from keepalive_py.editing.errors import EditError, UnknownTarget
 from keepalive_py.editing.keyword_paths import (
-    Ambiguous,
     declarations,
     descend,
     find_entries,
@@ -73,14 +71,7 @@ def set_keyword(node: Node, path: str, value: Request, service: str | None, serv
         # Whoever names one entry rarely means to remove all others.
         if isinstance(value, str | Arguments):
             lists.refuse_dropping_entries(layout, scope, path, value)
-    try:
-        node.apply(set_in(layout, scopes, path, value))
-    except Ambiguous as error:
-        # A script may give a new server a check that it has got from its pool already, with further URLs.
-        if not all(_has_in_some_block(layout, scope, path, value) for scope in scopes):
-            raise
-        finding = ambiguity(error)
-        node.remarks.append(lambda _: [finding])
+    node.apply(set_in(layout, scopes, path, value))
     watch_effect(node, path, service, server)
 
 
@@ -100,7 +91,10 @@ def unset_keyword(
         if entry is not None:
             inner_path, value = lists.split_name(scope.grammar, path, entry)
         if value is not None:
-            splices += lists.remove_entries(layout, scope, inner_path, value)
+            removals = lists.remove_entries(layout, scope, inner_path, value)
+            if not removals:
+                node.remarks.append(partial(lists.in_other_lists, path=inner_path, value=value))
+            splices += removals
         elif (unknown := _unknown_lines(layout, scope, path)) is not None:
             splices += map(layout.remove, unknown)
         else:
@@ -128,20 +122,6 @@ def _unknown_lines(layout: Layout, scope: Scope, path: str) -> list[Entry] | Non
     lines = [] if missing else [entry for block in (*inner.main, *inner.side) for entry in block.named(name)]
     lines = [entry for entry in lines if not entry.is_block]
     return lines if lines or name in OBSOLETE else None
-
-
-def _has_in_some_block(layout: Layout, scope: Scope, path: str, value: Request) -> bool:
-    """Tell whether an ambiguous path has this value already, with some numbers for its blocks."""
-    steps = path.split("/")
-    with contextlib.suppress(Ambiguous):
-        return not _set(layout, scope, path, value)
-    index = next((index for index, step in enumerate(steps[:-1]) if " " not in step), None)
-    with contextlib.suppress(UnknownTarget):  # the block with the next number is missing
-        for number in count(1) if index is not None else ():
-            numbered = [f"{step} {number}" if at == index else step for at, step in enumerate(steps)]
-            if _has_in_some_block(layout, scope, "/".join(numbered), value):
-                return True
-    return False
 
 
 def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Request) -> list[Splice]:

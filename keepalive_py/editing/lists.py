@@ -24,6 +24,7 @@ from keepalive_py.config.blocks.vrrp.peers import UnicastPeer
 from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.blocks.vrrp.rules import VirtualRule
 from keepalive_py.config.blocks.vrrp.tracking import TrackedName
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Keyword, Kind
 from keepalive_py.config.schema.registry import Grammar
@@ -32,6 +33,7 @@ from keepalive_py.config.tools.plain_values import line_of
 from keepalive_py.dataclasses import replace
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.findings import ROUTE_SELECTORS, destination_of, warning
 from keepalive_py.editing.keyword_paths import (
     declarations,
     descend,
@@ -43,9 +45,17 @@ from keepalive_py.editing.keyword_paths import (
 from keepalive_py.editing.layout import Layout
 from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.placement import insert
-from keepalive_py.editing.scopes import Scope
+from keepalive_py.editing.scopes import Scope, top_grammar
 from keepalive_py.editing.server_index import value_of
-from keepalive_py.editing.values import Arguments, Request, entry_lines, is_writable, lines_for
+from keepalive_py.editing.values import (
+    Arguments,
+    Request,
+    entries_in,
+    entry_lines,
+    is_writable,
+    lines_for,
+    words_in,
+)
 from keepalive_py.net import AddressRange
 
 __all__ = [
@@ -53,6 +63,7 @@ __all__ = [
     "add_entries",
     "has_value",
     "head_of",
+    "in_other_lists",
     "refuse_dropping_entries",
     "remove_entries",
     "replace_entries",
@@ -62,6 +73,12 @@ __all__ = [
 COMMENT_LINE: Final = re.compile(r"^[ \t]*[#!].*\n", re.MULTILINE)
 # A condition, an include, a variable or a loop.
 DYNAMIC: Final = re.compile(r"(?:^|\{)[ \t]*(?:@|include|[$~])", re.MULTILINE)
+# Lists whose entries have the same effect on the node.
+RELATED_LISTS: Final = (
+    ("virtual_ipaddress", "virtual_ipaddress_excluded", "static_ipaddress"),
+    ("virtual_routes", "static_routes"),
+    ("virtual_rules", "static_rules"),
+)
 
 
 class _Item(NamedTuple):
@@ -94,7 +111,8 @@ class _Target(NamedTuple):
         return [item for entry in lines for item in _items(self.entry_kind, entry)]
 
     def requested(self, layout: Layout, value: Request) -> list[_Item]:
-        lines = entry_lines(self.keyword, value, layout.defined)
+        present = [entry.line.texts for block in self.entries for entry in block.children]
+        lines = entry_lines(self.keyword, value, layout.defined, present)
         return [item for line in lines for item in _items(self.entry_kind, Entry(line, None))]
 
 
@@ -244,17 +262,36 @@ def remove_entries(layout: Layout, scope: Scope, path: str, value: Request) -> l
         return [_remove_from(layout, target.scope, entry) for entry in found]
     items = target.items()
     removed: list[_Item] = []
-    for words in _requested_words(value):
+    for words in _requested_words(layout, target.keyword, value):
         removed += _selected(layout, target, items, words)
     return _remove(layout, target, items, removed)
 
 
-def _requested_words(value: Request) -> list[list[str]]:
-    entries = (
-        value.lines if isinstance(value, Arguments) else value if isinstance(value, list | tuple) else [value]
-    )
-    lists = ([entry] if isinstance(entry, str | int | float) else entry for entry in entries)
-    return [str(words[0]).split() if len(words) == 1 else list(map(str, words)) for words in lists]
+def _requested_words(layout: Layout, keyword: Keyword, value: Request) -> list[list[str]]:
+    lists = (words_in(keyword, entry) for entry in entries_in(keyword, value, layout.defined))
+    return [words[0].split() if len(words) == 1 else words for words in lists]
+
+
+def in_other_lists(layout: Layout, path: str, value: Request) -> Iterator[Diagnostic]:
+    """After a removal that found nothing, warn if another list has that address, route or rule."""
+    name = path.rpartition("/")[2].strip()
+    family = next((names for names in RELATED_LISTS if name in names), ())
+    if not family:
+        return
+    keyword = declarations(top_grammar(), path.split("/"))[-1]
+    assert isinstance(keyword.kind, Lines)
+    kind = keyword.kind.entry
+    requests = _requested_words(layout, keyword, value)
+    wanted = [item for words in requests for item in _items(kind, Entry(line_of(words), None))]
+    for owner in (each for top in (layout.main, layout.side) for each in (top, *top.named("vrrp_instance"))):
+        for block in owner.named(*family):
+            other = f"{owner.line.raw}/{block.keyword}" if owner.parent else block.keyword
+            for item in (item for entry in block.children for item in _items(kind, entry)):
+                if other != path and any(_is_about_same(item.value, each.value) for each in wanted):
+                    summary = f"`{item.entry.line.raw}` stays, because it is in `{other}`"
+                    yield warning(
+                        "still-there", summary, layout.place(item.entry.line.span), "unset it there"
+                    )
 
 
 def _selected(layout: Layout, target: _Target, items: Sequence[_Item], words: list[str]) -> list[_Item]:
@@ -267,6 +304,8 @@ def _selected(layout: Layout, target: _Target, items: Sequence[_Item], words: li
         if by_text or (
             words and isinstance(value_of(target.entry_kind, Entry(line_of(words), None)), VirtualRule)
         ):
+            if not by_text:
+                _refuse_near_miss(layout, items, _items(target.entry_kind, Entry(line_of(words), None))[0])
             return _unambiguous(layout, by_text)
         raise
     if others:  # several names
@@ -280,10 +319,48 @@ def _selected(layout: Layout, target: _Target, items: Sequence[_Item], words: li
 
 
 def _begins_with(kind: Kind, item: _Item, wanted: _Item) -> bool:
-    if len(wanted.words) == 1 and "/" not in wanted.words[0] and _subject(wanted.value) is not None:
-        return _subject(item.value) == _subject(wanted.value)
+    if "/" not in wanted.words[0] and _subject(wanted.value) is not None:
+        has_options = item.words[1 : len(wanted.words)] == wanted.words[1:]
+        if has_options and _subject(item.value) == _subject(wanted.value):
+            return True
+    if isinstance(wanted.value, VirtualRoute) and _is_about_same(item.value, wanted.value):
+        # The words of a route have no order.
+        return _properties(wanted.value) <= _properties(item.value)
     start = Entry(line_of(item.words[: len(wanted.words)]), None)
     return len(item.words) > len(wanted.words) and _comparable(value_of(kind, start)) == wanted.value
+
+
+def _properties(value: VirtualRoute | VirtualRule) -> set[tuple[str, object]]:
+    """Return what the line of a route or rule says, apart from a route's destination."""
+    said: dict[str, object] = dict(value.attributes)
+    if isinstance(value, VirtualRoute):
+        said |= {
+            "dev": value.interface,
+            "hops": value.next_hops or None,
+            "proto": None,
+            **dict(value.metrics),
+        }
+    else:
+        said |= {
+            "from": value.source,
+            "to": value.destination,
+            "not": value.is_inverted or None,
+            "protocol": None,
+        }
+        if not value.has_priority:
+            del said["priority"]
+    return {(name, each) for name, each in said.items() if each is not None}
+
+
+def _is_about_same(value: object, wanted: object) -> bool:
+    """Tell whether an entry is about what a request names, although its options may differ."""
+    if isinstance(value, VirtualRoute) and isinstance(wanted, VirtualRoute):
+        selectors = {each for each in _properties(wanted) if each[0] in ROUTE_SELECTORS}
+        has_destination = (value.family, destination_of(value)) == (wanted.family, destination_of(wanted))
+        return has_destination and selectors <= _properties(value)
+    if isinstance(value, VirtualRule) and isinstance(wanted, VirtualRule):
+        return _properties(wanted) <= _properties(value)
+    return _subject(wanted) is not None and _subject(value) == _subject(wanted)
 
 
 def _unambiguous(layout: Layout, found: list[_Item]) -> list[_Item]:
@@ -297,11 +374,13 @@ def _refuse_near_miss(layout: Layout, items: Sequence[_Item], wanted: _Item) -> 
     """Refuse the removal of something that would in effect stay."""
     text = " ".join(wanted.words)
     subject = _subject(wanted.value)
+    similar = [item for item in items if _is_about_same(item.value, wanted.value)]
     for item in items:
         line = item.entry.line
-        if subject is not None and _subject(item.value) == subject:
+        if item in similar:
             where = layout.position(line.span)
-            raise EditError(f"{where}: the entry is `{line.raw}`, and not `{text}`: name only `{subject}`")
+            remedy = f"name only `{subject}`" if subject and len(similar) == 1 else "give the whole entry"
+            raise EditError(f"{where}: the entry is `{line.raw}`, and not `{text}`: {remedy}")
         if _covers(item.value, wanted.value):
             where = layout.position(line.span)
             raise EditError(f"{where}: {text} is a part of `{line.raw}`: unset that entry, and add the rest")

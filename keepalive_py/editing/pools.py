@@ -7,8 +7,9 @@ particular server is not passed on, because the new server would then have the h
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -23,12 +24,25 @@ from keepalive_py.editing.scopes import ServiceBlock, endpoint_of
 from keepalive_py.editing.values import is_writable
 from keepalive_py.net import Address, Endpoint
 
-__all__ = ["KINDS", "Checks", "Pool", "check_kinds", "lines_about_another_host"]
+__all__ = [
+    "FOR_CHECKS",
+    "KINDS",
+    "WRITTEN_MARK",
+    "Checks",
+    "Model",
+    "Pool",
+    "canonical",
+    "check_kinds",
+    "is_drained",
+    "lines_about_another_host",
+]
 
 KINDS: Final = frozenset(REGISTRY)
 FOR_CHECKS: Final = {"delay_loop", "virtualhost", *(keyword.name for keyword in CHECK_DEFAULTS)}
 # The lines that alone decide what their check tests, whichever server it belongs to.
 TARGET_LINES: Final = {("MISC_CHECK", "misc_path"), ("FILE_CHECK", "track_file"), ("BFD_CHECK", "name")}
+MARK: Final = " # from the pool"  # follows an inherited check: see `inherited`
+WRITTEN_MARK: Final = re.compile(rf"[ \t]*{MARK}")  # formatting may change the blanks
 
 
 class Checks(NamedTuple):
@@ -38,6 +52,16 @@ class Checks(NamedTuple):
     main: Sequence[NewLine] = ()
     side: Sequence[NewLine] = ()
     obstacle: str = ""
+
+
+class Model(NamedTuple):
+    """The server whose copy has what several servers share, if the `omitted` lines are left out."""
+
+    endpoint: Endpoint
+    omitted: set[str]  # in their `canonical` form
+    shared: list[str]  # the keywords that the copy has
+    differing: list[str]  # those that it lacks, although some of the servers have them
+    ports: list[int]
 
 
 class Pool:
@@ -110,6 +134,60 @@ class Pool:
         others = (self.ports - own) or own
         return min(others) if len(others) == 1 and (not own or min(others) in own) else None
 
+    def model(self, staying: Container[Endpoint]) -> Model:
+        """Return what the servers that stay have in common, or all servers if none stays.
+
+        Servers with `weight 0` count only if there are no others, and that line is never shared.
+        """
+        active = [entry for entry in self._entries if not is_drained(self._parts(entry))] or self._entries
+        servers = [entry for entry in active if self._endpoint(entry) in staying] or active
+        lines = {server: self._neutral_lines(server) for server in servers}
+        best = min(servers, key=lambda server: len(lines[server]))
+        shared = set(lines[best]).intersection(*lines.values())
+        parts = self._parts(best)
+        own = [line for part in parts for line in part.named("weight") if is_drained(parts)]
+        if len(servers) == 1:
+            targets = lines_about_another_host(parts, self._endpoint(best).address)
+            own += [line for each in self._unique(best, targets) for line in _ancestors(each)]
+        shared -= {form for form, line in lines[best].items() if line in own}
+        differing = (
+            line.keyword for each in lines.values() for form, line in each.items() if form not in shared
+        )
+        return Model(
+            self._endpoint(best),
+            omitted={canonical(line) for form, line in lines[best].items() if form not in shared},
+            shared=[line.keyword for form, line in lines[best].items() if form in shared],
+            differing=sorted(set(differing)),
+            ports=sorted({self._endpoint(server).port for server in servers}),
+        )
+
+    def _neutral_lines(self, server: Entry) -> dict[str, Entry]:
+        """Return the lines of a server, by a form in which its own address is replaced."""
+        address = self._endpoint(server).address
+        renaming = Renaming({address}, type(address)(0), old_port=0, new_port=0)
+        return {
+            renaming.applied(canonical(line)): line for part in self._parts(server) for line in part.children
+        }
+
+    def _unique(self, server: Entry, lines: Iterable[Entry]) -> Iterator[Entry]:
+        """Yield those of a server's lines that no other server has."""
+        for line in lines:
+            parts = (part for other in self._entries if other is not server for part in self._parts(other))
+            if all(each.line.texts != line.line.texts for part in parts for each in part.descendants()):
+                yield line
+
+    def own_host_names(self, server: Endpoint) -> list[str]:
+        """Return the `virtualhost` lines that only this server has. They may name it, or else the site."""
+        return [
+            line.line.raw
+            for entry in self._at(server.address)
+            if self._endpoint(entry) == server
+            for part in self._parts(entry)
+            for line in self._unique(
+                entry, (each for each in part.descendants() if each.keyword == "virtualhost")
+            )
+        ]
+
     def checks_for(self, new: Endpoint) -> Checks:
         layout = self._layout
         if not self.has_checks:
@@ -136,9 +214,9 @@ class Pool:
         if has_port or is_alone or any(renaming.mentions_address(line.line.raw) for line in lines):
             return Checks(obstacle=f"a check of {last} may name that server")
         try:
-            main = [line for entry in _check_lines(parts[0]) for line in _copied(layout, entry)]
+            main = [line for entry in _check_lines(parts[0]) for line in _marked(layout, entry)]
             side = [
-                line for part in parts[1:] for entry in _check_lines(part) for line in _copied(layout, entry)
+                line for part in parts[1:] for entry in _check_lines(part) for line in _marked(layout, entry)
             ]
         except _NotCopyable:
             return Checks(obstacle="the checks of the others are not written in their blocks")
@@ -161,9 +239,21 @@ def lines_about_another_host(parts: Sequence[Entry], address: Address) -> Iterat
     """Yield the lines that decide what a check of this server tests, and do not have its address."""
     renaming = Renaming({address}, address=None, old_port=0, new_port=0)
     for check in (entry for part in parts for entry in part.children):
-        for line in check.children:
-            if (check.keyword, line.keyword) in TARGET_LINES and not renaming.mentions_address(line.line.raw):
+        for line in check.descendants():
+            is_target = line.keyword == "connect_ip" or (check.keyword, line.keyword) in TARGET_LINES
+            if is_target and not renaming.mentions_address(line.line.raw):
                 yield line
+
+
+def is_drained(parts: Sequence[Entry]) -> bool:
+    """Tell whether the entries of a server give it the weight 0."""
+    return [line.line.text(1) for part in parts for line in part.named("weight")][-1:] == ["0"]
+
+
+def _ancestors(entry: Entry) -> Iterator[Entry]:
+    while entry.parent is not None:
+        entry = entry.parent
+        yield entry
 
 
 def _check_lines(server: Entry) -> list[Entry]:
@@ -172,21 +262,27 @@ def _check_lines(server: Entry) -> list[Entry]:
 
 def _form(server: Entry) -> tuple[str, ...]:
     """Return the checks of a server in a form that is independent of layout, quotes or the order of lines."""
-    return tuple(sorted(map(_canonical, _check_lines(server))))
+    return tuple(sorted(map(canonical, _check_lines(server))))
 
 
-def _canonical(entry: Entry) -> str:
+def canonical(entry: Entry) -> str:
+    """Return a form of an entry that is independent of its layout and quotes."""
     # The order counts among lines with the same keyword, and in a dialogue.
     inner = (
         entry.children
         if entry.keyword == "EXPECT_CHECK"
         else sorted(entry.children, key=lambda each: each.keyword)
     )
-    return repr((entry.line.texts, [_canonical(each) for each in inner]))
+    return repr((entry.line.texts, [canonical(each) for each in inner]))
 
 
 class _NotCopyable(Exception):
     pass
+
+
+def _marked(layout: Layout, entry: Entry) -> list[NewLine]:
+    *lines, last = _copied(layout, entry)
+    return [*lines, last._replace(text=last.text + MARK) if entry.keyword in KINDS else last]
 
 
 def _copied(layout: Layout, entry: Entry) -> list[NewLine]:

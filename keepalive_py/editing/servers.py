@@ -20,7 +20,7 @@ or server has three lists of entries:
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from keepalive_py.config.blocks.real_server import ServerHead
@@ -29,6 +29,7 @@ from keepalive_py.editing.copies import copy_of
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, NodesDisagree, UnknownTarget
 from keepalive_py.editing.findings import note, warning
+from keepalive_py.editing.inherited import give_way
 from keepalive_py.editing.keywords import (
     Settings,
     overridden_by,
@@ -40,7 +41,16 @@ from keepalive_py.editing.keywords import (
 from keepalive_py.editing.layout import Layout
 from keepalive_py.editing.mentions import Renaming
 from keepalive_py.editing.outline import Entry
-from keepalive_py.editing.pools import KINDS, Checks, Pool, check_kinds, lines_about_another_host
+from keepalive_py.editing.pools import (
+    KINDS,
+    Checks,
+    Model,
+    Pool,
+    canonical,
+    check_kinds,
+    is_drained,
+    lines_about_another_host,
+)
 from keepalive_py.editing.scopes import (
     ServerBlock,
     ServiceBlock,
@@ -186,8 +196,15 @@ def _plan_in_pool(
     has_other_ports = not has_port and pool.ports.keys() != {endpoint.port}
     ports = ", ".join(map(str, sorted(pool.ports)))
     advice = f"to copy another server, remove this one and add it with `--like {pool.example}`"
+    host_names = pool.own_host_names(pool.example) if checks.kinds else []
 
     def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
+        yield from _same_host_names(new, where, host_names, pool.example)
+        if having and endpoint != default:
+            summary = f"the service has this address already, as {endpoint}"
+            yield note(
+                "other-port", summary, where, f"to add it on another port too, name that, as in {default}"
+            )
         if got and not having:
             yield note("follows-pool", f"{endpoint} gets {' and '.join(got)} of the other servers", where)
         if has_other_ports and not having:
@@ -198,6 +215,16 @@ def _plan_in_pool(
 
     _remark_on(node, service, str(endpoint), remarks)
     return Addition(having or blocks[-1], endpoint, checks=checks)
+
+
+def _same_host_names(
+    new: ServerBlock, where: Span, lines: Collection[str], original: object
+) -> Iterator[Diagnostic]:
+    for line in (
+        line.line.raw for part in _parts(new) for line in part.descendants() if line.line.raw in lines
+    ):
+        summary = f"{new.endpoint} gets `{line}`, which only {original} had"
+        yield warning("names-original", summary, where, "if it names that server, set it for the new one")
 
 
 def _parts(server: ServerBlock) -> list[Entry]:
@@ -233,20 +260,38 @@ def _compare_with_original(
         for each in additions
         if _existing_server(each.service, each.endpoint)
     }
+    copied = {key: original for key, original in originals.items() if key not in existed}
+    drained = {key for key, original in copied.items() if is_drained(_parts(original))}
+    host_names = {
+        key: Pool(node.layout, [original.service]).own_host_names(original.endpoint)
+        for key, original in copied.items()
+        if any(line.keyword == "virtualhost" for part in _parts(original) for line in part.descendants())
+    }
 
     def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
         key = new.service.key, new.endpoint
+        yield from _same_host_names(new, where, host_names.get(key, ()), like)
+        if key in drained and is_drained(_parts(new)):
+            summary = f"{new.endpoint} gets the `weight 0` of {like}, and so no clients"
+            yield warning("copies-weight", summary, where, "set its weight when it is ready")
         if key in existed and (lacking := kinds.get(key, set()) - set(check_kinds(_parts(new)))):
             summary = f"{new.endpoint} exists already, without the {', '.join(sorted(lacking))} of {like}"
             yield warning("not-copied", summary, where, "remove it, and add it again with --like")
         for line in lines_about_another_host(_parts(new), new.endpoint.address):
-            if line.line.raw in targets.get(key, ()) and line.parent is not None:
+            if line.line.raw in targets.get(key, ()):
                 summary = f"`{line.keyword}` is the same as for {like}, so both servers get the same result"
-                advice = f"if it names that server, set `{line.parent.keyword}/{line.keyword}` of the new one"
+                advice = f"if it names that server, set `{_path_in(new, line)}` of the new one"
                 yield warning("names-original", summary, node.layout.place(line.line.span), advice)
 
-    if existed or any(targets.values()):
+    if existed or drained or any(targets.values()) or any(host_names.values()):
         _remark_on(node, service, server, remarks)
+
+
+def _path_in(server: ServerBlock, line: Entry) -> str:
+    assert line.parent is not None
+    return (
+        line.keyword if line.parent in _parts(server) else f"{_path_in(server, line.parent)}/{line.keyword}"
+    )
 
 
 def _plan_copies(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
@@ -290,11 +335,18 @@ def _has_side_block(service: ServiceBlock, endpoint: Endpoint) -> bool:
 
 
 def _insert_copies(
-    layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings, *, with_main: bool
+    layout: Layout,
+    original: ServerBlock,
+    endpoint: Endpoint,
+    settings: Settings,
+    *,
+    with_main: bool,
+    without: Collection[str] = (),
 ) -> Iterator[Splice]:
     """Yield the splices that copy a server's parts in the main file and in the side file.
 
-    The side parts are not copied if the side file has a block for the new server already.
+    The side parts are not copied if the side file has a block for the new server already. The lines
+    whose `canonical` form is in `without` are left out.
     """
     scope = original.scope
     service = original.service
@@ -303,7 +355,10 @@ def _insert_copies(
     if not _has_side_block(service, endpoint):
         entries += [*scope.side, *scope.shared]
     for entry in entries:
-        lines = [NewLine(text_of_copy(layout, entry, original.endpoint, endpoint, overridden))]
+        omitted = [line for line in entry.children if canonical(line) in without] if without else []
+        if scope.main and entry not in scope.main and omitted and omitted == entry.children:
+            continue
+        lines = [NewLine(text_of_copy(layout, entry, original.endpoint, endpoint, overridden, omitted))]
         # A copy in the shared block would reach the other services too, so use this service's own block.
         if entry in scope.shared:
             yield service.scope.add_to_side(layout, lines)
@@ -311,7 +366,14 @@ def _insert_copies(
             yield layout.insert_after(entry, lines)
 
 
-def text_of_copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
+def text_of_copy(
+    layout: Layout,
+    entry: Entry,
+    old: Endpoint,
+    new: Endpoint,
+    overridden: set[Entry],
+    omitted: Collection[Entry] = (),
+) -> str:
     """Return the text of a server's copy, with the new address and port wherever the original has its own.
 
     Otherwise the copy's checks would still go to the original.
@@ -326,7 +388,7 @@ def text_of_copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, ove
     has_port = len(entry.line.texts) > 2 or old.port != new.port
     head = ServerHead().write(new) if has_port else str(new.address)
     renaming = Renaming({old.address}, new.address, old.port, new.port)
-    return copy_of(layout, entry, head, ports, renaming, overridden)
+    return copy_of(layout, entry, head, ports, renaming, overridden, omitted)
 
 
 def _checks_another_host(port: Entry, server: Endpoint) -> bool:
@@ -340,6 +402,12 @@ def remove_server(node: Node, server: str, service: str | None) -> None:
     require_server_name(server)
     layout = node.layout
     servers = find_servers(select_services(layout, service, server=server), server)
+    _remove_servers(node, servers, server, service)
+
+
+def _remove_servers(node: Node, servers: Sequence[ServerBlock], server: str, service: str | None) -> None:
+    """Remove `servers`, for which the user has given the names `server` and `service`."""
+    layout = node.layout
     splices: list[Splice] = []
     for block in servers:
         outer = block.service.scope
@@ -381,6 +449,8 @@ def set_keyword_or_servers(
 ) -> None:
     """Do `config set`, for which the value of `real_server` is the list of a service's servers."""
     if path != "real_server" or service is None or server is not None:
+        if server is not None:
+            give_way(node, path, value, service, server)
         set_keyword(node, path, value, service, server)
         return
     servers = value.lines[-1] if isinstance(value, Arguments) else value
@@ -389,23 +459,70 @@ def set_keyword_or_servers(
     replace_servers(node, service, list(map(str, servers)))
 
 
-def replace_servers(node: Node, service: str, servers: Sequence[str]) -> None:
+def replace_servers(node: Node, service: str, servers: Sequence[str], *, like_first: bool = False) -> None:
     """Make `servers` the real servers of each service that `service` selects. Backup servers stay.
 
-    A new server is a copy of the first old one, if there is one.
+    A new server gets what those that stay have in common. With `like_first`, it is a copy of the first.
     """
     for server in servers:
         require_server_name(server)
     for name in dict.fromkeys(map(name_of, select_services(node.layout, service))):
         blocks = select_services(node.layout, name)
-        old = Pool(node.layout, blocks).endpoints
+        pool = Pool(node.layout, blocks)
+        old = pool.endpoints
         found = {server: [each.endpoint for each in find_servers(blocks, server)] for server in servers}
         kept = {endpoint for endpoints in found.values() for endpoint in endpoints}
-        for server in (server for server, endpoints in found.items() if not endpoints):
-            add_server(node, server, name, _exact_name(old[0]) if old else None, {}, follows_pool=False)
+        new = [server for server, endpoints in found.items() if not endpoints]
+        if new and old and not like_first:
+            _add_like_model(node, name, new, pool, pool.model(kept))
+        else:
+            for server in new:
+                add_server(node, server, name, _exact_name(old[0]) if old else None, {}, follows_pool=False)
         for endpoint in old:
             if endpoint not in kept:
-                remove_server(node, _exact_name(endpoint), name)
+                _remove_servers(node, _exactly(node.layout, name, endpoint), _exact_name(endpoint), name)
+
+
+def _exactly(layout: Layout, service: str, server: Endpoint) -> list[ServerBlock]:
+    """Return the blocks of one server. Its name selects others too if it has no port."""
+    found = find_servers(select_services(layout, service), _exact_name(server))
+    return [block for block in found if block.endpoint == server]
+
+
+def _add_like_model(node: Node, service: str, servers: Sequence[str], pool: Pool, model: Model) -> None:
+    """Add servers with the lines that the others share, and have the findings say which those are."""
+    host_names = pool.own_host_names(model.endpoint)
+    has_one_port = len(model.ports) == 1
+    without_port = set()
+
+    def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
+        got = [f"the port {new.endpoint.port}"] if has_one_port and new.endpoint in without_port else []
+        if got := got + model.shared:
+            yield note("follows-pool", f"{new.endpoint} gets {', '.join(got)} of the other servers", where)
+        if not has_one_port and new.endpoint in without_port:
+            ports = ", ".join(map(str, model.ports))
+            summary = f"{new.endpoint} gets the port of its service, but the other servers have {ports}"
+            yield warning("differs-from-pool", summary, where, "if it has another, name that in the list")
+        if model.differing:
+            summary = (
+                f"{new.endpoint} does not get what only single servers have: {', '.join(model.differing)}"
+            )
+            yield warning("differs-from-pool", summary, where, "give it what it needs with `set`")
+        yield from _same_host_names(new, where, host_names, model.endpoint)
+
+    for server in servers:
+        layout = node.layout
+        original = _exactly(layout, service, model.endpoint)[0]
+        virtual = original.service.head.endpoint
+        endpoint = _endpoint(server, model.ports[0] if has_one_port else virtual.port if virtual else 0)
+        if _exactly(layout, service, endpoint):  # the list names it twice
+            continue
+        if endpoint.port and not parse_name(server).port:
+            without_port.add(endpoint)
+        node.apply(
+            list(_insert_copies(layout, original, endpoint, {}, with_main=True, without=model.omitted))
+        )
+        _remark_on(node, service, _exact_name(endpoint), remarks)
 
 
 def _exact_name(server: Endpoint) -> str:

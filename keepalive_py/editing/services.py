@@ -95,7 +95,7 @@ def add_service(
         node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
     name = name_of(_find(node.layout, head, protocol)[0])
     if servers:
-        replace_servers(node, name, servers)
+        replace_servers(node, name, servers, like_first=True)
     for path in settings:
         watch_effect(node, path, name, None)
 

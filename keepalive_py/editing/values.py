@@ -40,6 +40,7 @@ __all__ = [
     "Arguments",
     "Request",
     "Value",
+    "entries_in",
     "entry_lines",
     "is_default",
     "is_off",
@@ -62,6 +63,8 @@ Request = Value | Arguments
 
 # What the preprocessor could expand: any `${`, or `$NAME` at the end of a word. Group 1 is NAME.
 REFERENCE: Final = re.compile(r"\$\{|\$([A-Za-z_]\w*)(?=[ \t,)]|\Z)", re.ASCII)
+# A word that may be an option of a list's entry. `default` is a whole route.
+OPTION: Final = re.compile(r"(?!default$)[a-z_]+")
 
 
 def is_off(keyword: Keyword, value: Request) -> bool:
@@ -139,15 +142,34 @@ def _line_for(keyword: Keyword, value: object, defined: Collection[str]) -> Logi
     return line
 
 
-def entry_lines(keyword: Keyword, value: Request, defined: Collection[str]) -> list[LogicalLine]:
-    """Return the lines for the entries of a list in braces. A text is one entry, and a list has several."""
+def entries_in(keyword: Keyword, value: Request, defined: Collection[str]) -> Sequence[object]:
+    """Return the entries that a value has for a list in braces, each as a text or as its words.
+
+    A list has several entries, unless it is the words of one with an option, as in `eth1 weight 5`.
+    """
+    if isinstance(value, Arguments):
+        return [words[0] if len(words) == 1 else words for words in value.lines]
+    if not isinstance(value, list | tuple):
+        return [value]
+    are_words = len(value) > 1 and all(isinstance(word, Word) and " " not in str(word) for word in value)
+    if are_words and any(OPTION.fullmatch(str(word)) for word in value):
+        with contextlib.suppress(EditError):
+            entry_lines(keyword, [list(map(str, value))], defined)
+            return [value]
+    return value
+
+
+def entry_lines(
+    keyword: Keyword, value: Request, defined: Collection[str], present: Collection[list[str]] = ()
+) -> list[LogicalLine]:
+    """Return the lines for the entries of a list in braces.
+
+    `present` has the words of the list's lines. These are accepted even if the parser objects to them.
+    """
     assert isinstance(keyword.kind, Lines)
     kind = keyword.kind.entry
-    entries: Sequence[object] = value if isinstance(value, list | tuple) else [value]
-    if isinstance(value, Arguments):
-        entries = [words[0] if len(words) == 1 else words for words in value.lines]
     lines = []
-    for entry in entries:
+    for entry in entries_in(keyword, value, defined):
         words = re.findall("[^ \t]+", entry) if isinstance(entry, str) else words_in(keyword, entry)
         if not words or not all(words) or isinstance(entry, bool):
             raise EditError(f"name an entry of `{keyword.name}`: {kind.name}")
@@ -157,7 +179,8 @@ def entry_lines(keyword: Keyword, value: Request, defined: Collection[str]) -> l
             if kind.extra_words(line):
                 raise BadValue(f"too many words for `{kind.name}`")
         except BadValue as bad:
-            raise _invalid(keyword, bad) from None
+            if words not in present:
+                raise _invalid(keyword, bad) from None
         lines.append(line)
     return lines
 

@@ -18,6 +18,7 @@ from keepalive_py.editing.services import add_service, remove_service
 from keepalive_py.editing.session import Session
 from keepalive_py.editing.values import Value
 from keepalive_py.library.configuration import Configuration, FilePath, configuration_of, options_for
+from keepalive_py.library.vrrp_blocks import Tracker, VirtualAddress
 
 __all__ = ["Editor"]
 
@@ -129,14 +130,21 @@ class Editor:
     def unset(
         self,
         keyword: str,
-        value: Value | None = None,
+        value: Value | VirtualAddress | Tracker | None = None,
         *,
         service: str | None = None,
         server: str | None = None,
     ) -> bool:
         """Remove a keyword, or a block such as a health check. With `value`, remove only that entry of a
         list."""
-        return self._session.apply(lambda node: unset_keyword(node, keyword, service, server, value))
+        entry = (
+            str(value)
+            if isinstance(value, VirtualAddress)
+            else value.name
+            if isinstance(value, Tracker)
+            else value
+        )
+        return self._session.apply(lambda node: unset_keyword(node, keyword, service, server, entry))
 
     def configuration(self, *, config_id: str | None = None) -> Configuration:
         """Return what `load` with `strict=False` would give if the changes were saved."""

@@ -22,6 +22,9 @@ REQUIRED = "lb_algo rr\nlb_kind NAT\nprotocol TCP\n"
 TCP = "TCP_CHECK {\nconnect_timeout 3\n}\n"
 HTTP = "HTTP_GET {\nurl {\npath /a\n}\nurl {\npath /b\n}\n}\n"
 MISC = 'MISC_CHECK {\nmisc_path "/bin/true -h db1.example.org"\n}\n'
+OTHER_HOST = "TCP_CHECK {\nconnect_ip 172.16.0.1\n}\n"
+PAGE = "HTTP_GET {\nurl {\npath /a\n%s\n}\n}\n"
+DIGEST = PAGE % f"digest {'f' * 32}"
 SIDE_TEXT = "virtual_server 192.0.2.10 80 {\nname shop\n%s}\n"
 REDIS = "real_server 10.0.0.%d 8080 {\nREDIS_CHECK {\npassword hunter2\n}\n}\n"
 
@@ -68,11 +71,13 @@ def test_a_new_server_follows_its_pool(run):
     assert status == 0
     assert "gets the port 8080 and the check TCP_CHECK of the other servers" in text
     assert "warning" not in text
-    assert run("add-server", "10.0.0.9", "--service", SHOP) == (0, "nothing to change\n")
+    status, text = run("add-server", "10.0.0.9", "--service", SHOP)
+    assert (status, text.splitlines()[0]) == (0, "nothing to change")
+    assert "has this address already, as 10.0.0.9:8080" in text
     assert servers()["10.0.0.9:8080"] == ["TCP_CHECK"]
     for old in ("10.0.0.1", "10.0.0.2"):
         run("remove-server", old)
-    assert run("add-server", "10.0.0.9", "--service", SHOP) == (0, "nothing to change\n")
+    assert run("add-server", "10.0.0.9", "--service", SHOP)[1].startswith("nothing to change\n")
 
 
 @pytest.mark.parametrize(
@@ -109,6 +114,8 @@ def test_checks_of_the_side_file_stay_there():
         (pool(*["TCP_CHECK {\nconnect_ip 10.0.0.1\n}\n"] * 2), "10.0.0.9", "10.0.0.9:8080"),
         (pool(*["TCP_CHECK {\nconnect_port 8080\n}\n"] * 2), "10.0.0.9:81", "10.0.0.9:81"),
         (pool(MISC), "10.0.0.9", "10.0.0.9:8080"),
+        (pool(OTHER_HOST), "10.0.0.9", "10.0.0.9:8080"),
+        (pool("SMTP_CHECK {\nhost {\nconnect_ip 172.16.0.1\n}\n}\n"), "10.0.0.9", "10.0.0.9:8080"),
         (pool(TCP, TCP), "10.0.0.1:81", "10.0.0.1:81"),
     ],
 )
@@ -146,6 +153,144 @@ def test_a_script_that_adds_the_check_afterwards_gets_no_second_one(run, check, 
     assert run("add-server", "10.0.0.9", "--service", SHOP)[0] == 0
     assert run("set", *words, "--server", "10.0.0.9")[0] == 0
     assert servers()["10.0.0.9:8080"] == servers()["10.0.0.1:8080"]
+
+
+def checks_of(address):
+    found = load(MAIN).virtual_server(SHOP).real_servers
+    checks = (check for each in found if each.address == address for check in each.checks)
+    return [{**check.settings, "connect_ip": None} for check in checks]
+
+
+@pytest.mark.parametrize(
+    ("check", "commands"),
+    [
+        *(
+            (check, [("HTTP_GET/url/path", "/health")])
+            for check in (HTTP, DIGEST, PAGE % "regex ok\nregex_no_match", PAGE % "status_code 401", HTTP * 2)
+        ),
+        (DIGEST.replace("\n", " ").replace(" digest", "\ndigest") + "\n", [("HTTP_GET/url/path", "/health")]),
+        (HTTP, [("HTTP_GET/url/path", "/b"), ("HTTP_GET/url/status_code", "204")]),
+        (HTTP, [("HTTP_GET/connect_timeout", "2"), ("HTTP_GET/url/path", "/c")]),
+        (TCP + TCP.replace("timeout", "port"), [("TCP_CHECK/connect_port", "81")]),
+        (MISC + MISC.replace("db1", "db2"), [("MISC_CHECK/misc_path", "/bin/true")]),
+    ],
+)
+def test_a_check_that_is_set_afterwards_is_as_if_none_was_inherited(run, check, commands):
+    MAIN.write_text(pool(check, check))
+    run("add-server", "10.0.0.9", "--service", SHOP)
+    results = [run("set", *words, "--server", "10.0.0.9") for words in commands]
+    assert {status for status, _ in results} == {0}
+    assert "replaces-inherited" in "".join(text for _, text in results)
+    for words in commands:
+        assert run("set", *words, "--server", "10.0.0.9") == (0, "nothing to change\n")
+    findings("add_server", "10.0.0.8", service=SHOP, settings=dict(commands))
+    assert checks_of("10.0.0.9") == checks_of("10.0.0.8")
+
+
+def test_an_inherited_check_is_still_known_after_formatting(run):
+    MAIN.write_text(pool(HTTP, HTTP))
+    findings("add_server", "10.0.0.9", service=SHOP)
+    assert ctl.main(["config", "fmt", "--write", str(MAIN)]) == 0
+    assert run("set", "HTTP_GET/url/path", "/c", "--server", "10.0.0.9")[0] == 0
+    assert "#" not in MAIN.read_text()
+
+
+def test_an_inherited_check_gives_way_within_one_editor_and_only_once():
+    MAIN.write_text(pool(DIGEST, DIGEST))
+    with Editor(MAIN) as editor:
+        editor.add_server("10.0.0.9", service=SHOP)
+        for path, value in (("path", "/b"), ("regex", "ok"), ("path", "/c")):
+            editor.set(f"HTTP_GET/url/{path}", value, server="10.0.0.9")
+    (url,) = checks_of("10.0.0.9")[0]["url"]
+    assert (url["path"], url["regex"], url.get("digest")) == ("/c", "ok", None)
+
+
+@pytest.mark.parametrize(
+    ("server", "path"), [("10.0.0.1", "url"), ("10.0.0.8", "url"), ("10.0.0.9", "url 1")]
+)
+def test_a_chosen_check_keeps_its_digest_with_a_warning(server, path):
+    MAIN.write_text(pool(DIGEST, DIGEST))
+    findings("add_server", "10.0.0.9", service=SHOP)
+    findings("add_server", "10.0.0.8", like="10.0.0.9")
+    assert findings("set", f"HTTP_GET/{path}/path", "/b", server=server).keys() == {"keeps-expectation"}
+    assert MAIN.read_text().count("digest") == 4
+
+
+@pytest.mark.parametrize(
+    ("check", "kept"), [(TCP, "TCP_CHECK"), (HTTP.replace("url", "connect_port 9\nurl", 1), "connect_port")]
+)
+def test_what_stays_of_an_inherited_check_is_named(check, kept):
+    MAIN.write_text(pool(check, check))
+    findings("add_server", "10.0.0.9", service=SHOP)
+    assert kept in findings("set", "HTTP_GET/url/path", "/c", server="10.0.0.9")["keeps-inherited"].summary
+
+
+@pytest.mark.parametrize(
+    ("bodies", "staying", "body", "differing"),
+    [
+        (("weight 0\n" + TCP, "weight 10\n" + TCP), (2,), "weight 10\n" + TCP, None),
+        (("weight 0\n" + TCP, "weight 10\n" + TCP), (1, 2), "weight 10\n" + TCP, None),
+        (("weight 0\n" + TCP, "weight 10\n" + TCP), (), "weight 10\n" + TCP, None),
+        (("weight 0\n" + TCP, "weight 0\n" + TCP), (1,), TCP, "weight"),
+        (("", TCP), (2,), TCP, None),
+        (("weight 2\nuthreshold 9\n" + TCP, "weight 3\n" + TCP), (1, 2), TCP, "uthreshold, weight"),
+        ((TCP + HTTP, MISC + TCP), (1, 2), TCP, "HTTP_GET, MISC_CHECK"),
+        ((OTHER_HOST,), (1,), "", "TCP_CHECK"),
+        ((OTHER_HOST, OTHER_HOST), (1,), OTHER_HOST, None),
+        (
+            [OTHER_HOST.replace("172.16.0.1", f"10.0.0.{n}") for n in (1, 2)],
+            (1, 2),
+            OTHER_HOST.replace("172.16.0.1", "10.0.0.9"),
+            None,
+        ),
+    ],
+)
+def test_a_new_server_of_a_list_gets_what_the_staying_ones_share(bodies, staying, body, differing):
+    MAIN.write_text(pool(*bodies))
+    found = findings("set", "real_server", [f"10.0.0.{n}" for n in (*staying, 9)], service=SHOP)
+    assert f"real_server 10.0.0.9 8080 {{\n{body}}}\n" in MAIN.read_text()
+    assert "gets the port 8080" in found["follows-pool"].summary
+    assert (
+        found["differs-from-pool"].summary.partition(": ")[2] if differing else found.get("differs-from-pool")
+    ) == differing
+
+
+def test_a_new_server_of_a_list_gets_the_port_of_those_that_stay():
+    MAIN.write_text(pool(TCP, TCP, TCP, ports=(81, 8080, 82)))
+    SIDE.write_text(SIDE_TEXT % (REDIS % 2))
+    found = findings("set", "real_server", ["10.0.0.2", "10.0.0.3", "10.0.0.8"], service=SHOP)
+    assert "differs-from-pool" in found
+    assert servers()["10.0.0.8:80"] == ["TCP_CHECK"]
+    findings("set", "real_server", ["10.0.0.2", "10.0.0.9", "10.0.0.9:8080"], service=SHOP)
+    assert servers() == dict.fromkeys(("10.0.0.2:8080", "10.0.0.9:8080"), ["TCP_CHECK", "REDIS_CHECK"])
+
+
+def test_a_server_without_a_port_leaves_a_list_alone():
+    text = pool(TCP, TCP, ports=("", 81)).replace("192.0.2.10 80", "fwmark 3").replace("0.2 81", "0.1 81")
+    MAIN.write_text(text)
+    findings("set", "real_server", ["10.0.0.1:81"], service="fwmark 3")
+    assert [each.port for each in load(MAIN).virtual_servers[0].real_servers] == [81]
+
+
+@pytest.mark.parametrize(
+    ("body", "method", "arguments", "options", "code"),
+    [
+        (OTHER_HOST, "add_server", ["10.0.0.9"], {"like": "10.0.0.1"}, "names-original"),
+        (PAGE % "virtualhost web1", "add_server", ["10.0.0.9"], {"like": "10.0.0.1"}, "names-original"),
+        (PAGE % "virtualhost web1", "add_server", ["10.0.0.9"], {"service": SHOP}, "names-original"),
+        (
+            PAGE % "virtualhost web1",
+            "set",
+            ["real_server", ["10.0.0.9"]],
+            {"service": SHOP},
+            "names-original",
+        ),
+        ("weight 0\n" + TCP, "add_server", ["10.0.0.9"], {"like": "10.0.0.1"}, "copies-weight"),
+    ],
+)
+def test_a_peculiarity_that_is_copied_is_named(body, method, arguments, options, code):
+    MAIN.write_text(pool(body))
+    assert code in findings(method, *arguments, **options)
 
 
 def test_nodes_that_see_different_pools_get_the_same_server():

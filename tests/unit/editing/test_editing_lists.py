@@ -164,6 +164,102 @@ def test_the_start_of_an_entry_selects_it(entry):
     assert saved("unset", ADDRESSES, entry) == TEXT.replace("        192.0.2.10/24 dev eth0   # shop\n", "")
 
 
+def warnings(method, *arguments, **options):
+    editor = Editor(MAIN)
+    getattr(editor, method)(*arguments, **options)
+    return {each.code: each.summary for each in editor.findings()}
+
+
+@pytest.mark.parametrize(
+    ("line", "entry"),
+    [
+        ("src 192.0.2.1 to 10.7.0.0/24 via 192.0.2.254", "10.7.0.0/24"),
+        ("blackhole 10.7.0.0/24", "10.7.0.0/24"),
+        ("10.7.0.0/24 via 192.0.2.254 dev eth0 metric 5", "10.7.0.0/24 dev eth0"),
+        ("0.0.0.0/0 via 192.0.2.254", "default"),
+        ("default via 2001:db8::1", "default"),
+    ],
+)
+def test_its_destination_selects_a_route(line, entry):
+    MAIN.write_text(TEXT.replace("routes {\n", f"routes {{\n{line}\n"))
+    assert saved("unset", f"{WEB}/virtual_routes", entry) == TEXT
+
+
+def test_a_route_or_rule_with_other_options_is_not_passed_over():
+    routes, rules = f"{WEB}/virtual_routes", f"{WEB}/virtual_rules"
+    refused("give the whole entry", "unset", routes, "10.9.0.0/16 dev eth1")
+    assert not Editor(MAIN).unset(routes, "10.9.0.0/16 table 5")
+    assert "listed-twice" in warnings("add", routes, "10.9.0.0/16 dev eth1")
+    assert not warnings("add", routes, "10.9.0.0/16 dev eth1 metric 5")
+    saved("add", rules, "from 10.1.0.0/24 table 5 priority 100")
+    refused("give the whole entry", "unset", rules, "table 5")
+    assert not Editor(MAIN).unset(rules, "table 6")
+
+
+def test_an_entry_in_another_list_is_named():
+    MAIN.write_text(TEXT + OTHERS)
+    excluded = f"{ADDRESSES}_excluded"
+    assert ADDRESSES in warnings("unset", excluded, "192.0.2.10")["still-there"]
+    assert "vrrp_instance a/" in warnings("unset", ADDRESSES, "192.0.2.1")["still-there"]
+    assert "still-there" in warnings("unset", "static_routes", "10.9.0.0/16")
+    assert not warnings("unset", ADDRESSES, "192.0.2.99")
+    assert "listed-twice" in warnings("add", excluded, "192.0.2.10/24")
+    assert "listed-twice" in warnings("add", ADDRESSES, "192.0.2.1")
+
+
+def test_the_first_and_the_last_peer_change_the_transport():
+    MAIN.write_text(TEXT + OTHERS)
+    assert (
+        "only to 10.0.0.3" in warnings("add", "vrrp_instance a/unicast_peer", "10.0.0.3")["changes-transport"]
+    )
+    assert "changes-transport" in warnings("unset", f"{WEB}/unicast_peer", "10.0.0.2")
+    assert not warnings("add", f"{WEB}/unicast_peer", "10.0.0.3")
+
+
+def test_a_block_that_exists_is_compared_with_its_original():
+    MAIN.write_text(TEXT + OTHERS)
+    assert not warnings("add", "vrrp_instance b", like="a", settings={"virtual_router_id": 2})
+    assert "unicast_peer" in warnings("add", "vrrp_instance b", like="web")["not-copied"]
+    assert "no `nope`" in warnings("add", "vrrp_instance b", like="nope")["not-copied"]
+
+
+@pytest.mark.parametrize(
+    ("name", "line", "new"),
+    [
+        ("virtual_routes", "10.7.0.0/16 via 192.0.2.1 or 192.0.2.2", "10.6.0.0/16 dev eth0"),
+        ("virtual_rules", "from 10.7.0.0/16 table 7", "from 10.6.0.0/16 table 6 priority 6"),
+    ],
+)
+def test_a_list_can_keep_an_entry_that_could_not_be_added(name, line, new):
+    MAIN.write_text(OTHERS.replace("id 1\n", f"id 1\n{name} {{\n{line}\n}}\n"))
+    entries = load(MAIN, strict=False).vrrp_instance("a").settings[name]
+    assert f"{line}\n{new}\n" in saved("set", f"vrrp_instance a/{name}", [*entries, new])
+
+
+def test_an_entry_can_be_its_words_or_what_the_library_has_read():
+    path = f"{WEB}/track_interface"
+    assert "eth1 weight 5\n" in saved("add", path, ["eth1", "weight", "5"])
+    assert saved("unset", path, ["eth1", "weight", 5]) == TEXT
+    saved("add", path, ["eth1", "lo"])
+    web = load(MAIN).vrrp_instance("web")
+    assert [each.name for each in web.trackers] == ["eth1", "lo"]
+    assert "eth1" not in saved("unset", path, web.trackers[0])
+    assert "192.0.2.10" not in saved("unset", ADDRESSES, web.addresses[0])
+
+
+def test_its_interface_selects_one_of_two_equal_addresses():
+    MAIN.write_text(TEXT.replace("192.0.2.11\n", "192.0.2.11\n192.0.2.10/24 dev eth1\n"))
+    refused("give the whole entry", "unset", ADDRESSES, "192.0.2.10 dev eth2")
+    with Editor(MAIN) as editor:
+        editor.unset(ADDRESSES, "192.0.2.10 dev eth1")
+    assert MAIN.read_text() == TEXT
+
+
+def test_blocks_with_one_name_get_a_remedy_that_can_be_followed():
+    MAIN.write_text(OTHERS.replace("instance b", "instance a"))
+    refused("rename or remove one by hand", "set", "vrrp_instance a/priority", 5)
+
+
 def test_an_emptied_list_leaves_its_comments():
     text = saved("unset", f"{WEB}/virtual_routes", "10.9.0.0/16")
     assert text.endswith("    }\n        # 10.8.0.0/16 dev eth0\n}\n")
