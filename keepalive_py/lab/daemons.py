@@ -103,8 +103,12 @@ class Daemon:
         eventually(
             lambda: self.lines().count(line) > old_count,
             within=LIMIT,
-            what=lambda: f"`{line}`\n{self.tail()}",
+            what=lambda: f"`{line}`; {self._describe_process()}\n{self.tail()}",
         )
+
+    def _describe_process(self) -> str:
+        status = self.exit_status()
+        return "the daemon still runs" if status is None else f"the daemon has ended with status {status}"
 
     def stop(self) -> int:
         """Send SIGTERM, wait, and return the exit status."""

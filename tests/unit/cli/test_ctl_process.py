@@ -86,7 +86,7 @@ def test_standard_input_and_pipes(tmp_path: Path) -> None:
 def test_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
     name = os.fsencode(tmp_path) + b"/\xff.conf"
     with open(name, "wb") as file:
-        file.write(b"   a\n")
+        file.write(b"   weight 1\n")
     command = [sys.executable, "-m", "keepalive_py.cli.ctl", "config", "fmt", "--check", name]
     done = subprocess.run(command, env={**QUIET, "PYTHONIOENCODING": "utf-8:strict"}, capture_output=True)
     assert (done.returncode, done.stdout, done.stderr) == (1, name + b"\n", b"")

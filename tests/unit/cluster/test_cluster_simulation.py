@@ -8,8 +8,9 @@ from keepalive_py.cluster.decisions import mutations, turns
 from keepalive_py.pools import expiries
 
 
-def test_no_history_has_a_violation():
-    assert {seed: violations for seed in range(60) if (violations := simulate(seed).violations)} == {}
+@pytest.mark.parametrize("seed", range(60))
+def test_no_history_has_a_violation(seed):
+    assert not simulate(seed).violations
 
 
 def test_a_seed_repeats_its_history():

@@ -14,9 +14,10 @@ from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.shared_text import SharedText
 
 
-def test_no_history_has_a_violation():
-    seeds = (*range(40), 2590, 4768)  # in those two, a version replaces an edit whose `put` still waits
-    assert {seed: violations for seed in seeds if (violations := simulate(seed).violations)} == {}
+# With the last two seeds, a version replaces an edit whose `put` still waits.
+@pytest.mark.parametrize("seed", [*range(40), 2590, 4768])
+def test_no_history_has_a_violation(seed):
+    assert not simulate(seed).violations
 
 
 @pytest.mark.parametrize(

@@ -176,11 +176,11 @@ def test_the_description_is_whole() -> None:
     json.dumps(DOCUMENT)
 
 
-def requests_of(operation: tuple[str, str, dict[str, Any]]) -> list[tuple[str, str, bytes]]:
+def requests_of(operation: tuple[str, str, dict[str, Any]], scale: int) -> list[tuple[str, str, bytes]]:
     """Each example of its own would need a loop of its own: they are drawn first, then asked."""
     drawn: list[tuple[str, str, bytes]] = []
 
-    @settings(SETTINGS, max_examples=200 if "requestBody" in operation[2] else 30)
+    @settings(SETTINGS, max_examples=scale * (40 if "requestBody" in operation[2] else 6))
     @given(requests(*operation))
     def draw(request: tuple[str, str, bytes]) -> None:
         drawn.append(request)
@@ -189,9 +189,21 @@ def requests_of(operation: tuple[str, str, dict[str, Any]]) -> list[tuple[str, s
     return drawn
 
 
+async def test_a_few_random_requests(api: Api) -> None:
+    answers = await ask_at_random(api, scale=1)
+    assert {status for _, status in answers} >= {200, 400, 404}
+
+
 async def test_whatever_is_asked(api: Api) -> None:
+    answers = await ask_at_random(api, scale=5)
+    for operation in ("POST /v1/overrides", "POST /v1/checks/run"):  # it came through to what they do
+        assert answers[operation, 200] > 0, answers
+
+
+async def ask_at_random(api: Api, scale: int) -> Counter[tuple[str, int]]:
+    """Check the answers to random requests, and count them by operation and status."""
     answers: Counter[tuple[str, int]] = Counter()
-    drawn = [request for operation in OPERATIONS for request in requests_of(operation)]
+    drawn = [request for operation in OPERATIONS for request in requests_of(operation, scale)]
     random.Random(1).shuffle(drawn)  # orders are given, looked at and taken back
     before = await api.rig.dataplane.read()
     for method, resource, body in drawn:
@@ -204,8 +216,6 @@ async def test_whatever_is_asked(api: Api) -> None:
         if status >= 400:
             assert set(json.loads(answer)["error"]) >= {"code", "message"}
     assert api.mistakes == []
-    for operation in ("POST /v1/overrides", "POST /v1/checks/run"):  # it came through to what they do
-        assert answers[operation, 200] > 0, answers
     while orders := await api.orders():  # one may take others back with it: those of the same server
         first = orders[0]
         query = urlencode({name: first[name] for name in ("server", "service") if first[name]})
@@ -214,6 +224,7 @@ async def test_whatever_is_asked(api: Api) -> None:
         assert first not in await api.orders()
     await api.rig.balancer.writer.wait_synced()
     assert await api.rig.dataplane.read() == before
+    return answers
 
 
 async def test_bytes_that_are_no_request(api: Api) -> None:
