@@ -19,7 +19,7 @@ from keepalive_py.config.language.new_diagnostics import new_losses
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.declarations import keywords_of
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import stored_name
 from keepalive_py.config.unmatched_blocks import lost_extensions
 
 __all__ = ["has_new_damage", "has_new_unreadable_file", "ignores_access_keyword", "loses_access_list"]
@@ -89,7 +89,7 @@ def loses_access_list(old: Config, new: Config, kept: Container[str] = ()) -> bo
         before = with_lists.get(vs.identity)
         if before is None:
             continue
-        allow_lists = 0 if service_name(vs) in kept else _count_usable(before.allow_list, old.allow_lists)
+        allow_lists = 0 if stored_name(vs) in kept else _count_usable(before.allow_list, old.allow_lists)
         if _count_usable(vs.allow_list, new.allow_lists) < allow_lists:
             return True
         if _count_usable(vs.deny_list, new.deny_lists) < _count_usable(before.deny_list, old.deny_lists):

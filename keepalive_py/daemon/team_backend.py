@@ -87,13 +87,14 @@ class TeamBackend:
         writer = balancer.writer
         services = list(self._select().services(balancer.services))
         spellings = {vs_name(service.vs) for service in services}
+        identities = {service.vs.identity for service in services}
         return {
             "version": __version__,
             "host": os.uname().nodename,
             "uptime_seconds": self._backend.uptime_seconds,
             "reloads": balancer.statistics.reloads,
             # `emptied` has the services that overrides have left without a usable server.
-            **count_servers(services, len(spellings & balancer.overrides.emptied)),
+            **count_servers(services, len(identities & balancer.overrides.emptied)),
             "table": {
                 "dataplane": writer.dataplane.name,
                 "in_sync": writer.is_synced and not writer.error,

@@ -571,8 +571,7 @@ def _inspect(config: Config, start: int, dataplane: str, served: Collection[str]
 
 def _gets_clients(table: Table, members: Iterable[Member]) -> bool:
     """Return whether any of these servers has a weight above 0 in its service."""
-    destinations = (table[key].destinations.get(server) for key, server in members)
-    return any(destination is not None and destination.weight for destination in destinations)
+    return any(table[key].is_serving(server) for key, server in members)
 
 
 def _tcp_key(address: bytes, port: int) -> ServiceKey:

@@ -49,7 +49,7 @@ class Coverage:
     ) -> None:
         self._service = service
         self._server_of_client = server_of_client
-        serving = {end for end, destination in entry.destinations.items() if destination.weight}
+        serving = {destination.endpoint for destination in entry.serving()}
         self._active_servers = [
             server for server in service.servers if serving & {server.endpoint, _without_port(server)}
         ]

@@ -346,11 +346,7 @@ class Doctor:
         """Yield the paths to the servers that have a route. The failure of a server is only a warning if it
         gets no connections while others do."""
         entry = (self._table or {}).get(service.table_key)
-        serving = (
-            {end.address for end, destination in entry.destinations.items() if destination.weight}
-            if entry
-            else set()
-        )
+        serving = {destination.endpoint.address for destination in entry.serving()} if entry else set()
         for server in servers:
             route = checks.host.route(server.endpoint.address)
             if route is not None:

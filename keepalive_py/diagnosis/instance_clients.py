@@ -86,13 +86,12 @@ class InstanceClients:
 
     def _loop_findings(self, instance: VrrpInstance, election: Election) -> Iterator[Finding]:
         for vs in self._config.virtual_servers:
-            if vs.endpoint is None or vs.endpoint.address not in addresses_of(instance):
-                continue
-            evidence = self._evidence_of_loop(vs, election)
+            served = vs.addresses(self._config.members_of(vs))
+            addresses = set(addresses_of(instance)).intersection(served)
+            evidence = self._evidence_of_loop(vs, addresses, election) if addresses else ""
             if evidence:
-                what = (
-                    f"both nodes balance {vs.endpoint} to each other, so some connections go round in a loop"
-                )
+                name = vs.endpoint or f"the group {vs.group}"
+                what = f"both nodes balance {name} to each other, so some connections go round in a loop"
                 problem = Problem(
                     "vrrp_balancing_loop", what, election.where, evidence, LOOP_REMEDY, Severity.CRITICAL
                 )
@@ -169,9 +168,8 @@ class InstanceClients:
             remedy = "let the firewall pass the port, and see whether the application hangs or is absent"
         return Problem(kind, what, where, evidence, remedy, severity)
 
-    def _evidence_of_loop(self, vs: VirtualServer, election: Election) -> str:
+    def _evidence_of_loop(self, vs: VirtualServer, addresses: set[Address], election: Election) -> str:
         """Return what shows that this node and another one are DR servers of each other, or ""."""
-        assert vs.endpoint is not None
         servers = [
             rs.endpoint.address for rs in vs.real_servers if rs.forwarding is Forwarding.DR and rs.weight
         ]
@@ -181,7 +179,7 @@ class InstanceClients:
         # A backup gets no clients to watch, so the loop is inferred from its set-up.
         if not election.is_master:
             masters = [advert.source for advert in election.peer_adverts if advert.source in servers]
-            if masters and not choose_alike and self._host.is_local(vs.endpoint.address):
+            if masters and not choose_alike and any(map(self._host.is_local, addresses)):
                 return f"this backup has the address, and the service with the master {masters[0]}"
             return ""
         for handshake, server in self.looped_handshakes():
@@ -189,7 +187,8 @@ class InstanceClients:
                 # This is the doctor's own probe. It went to that server whatever the hash says, so its return
                 # does not show that the two nodes choose differently.
                 continue
-            if handshake.server == vs.endpoint and server in servers:
+            is_of_service = handshake.server.address in addresses and vs.endpoint in (None, handshake.server)
+            if is_of_service and server in servers:
                 return f"the server {server} has sent a connection of {handshake.client.address} back"
         return ""
 

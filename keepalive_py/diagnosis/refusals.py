@@ -168,8 +168,9 @@ def _gets_clients(table: Table, member: Member) -> bool:
     With other methods the server's answers bypass this node, so its resets are not counted.
     """
     key, server = member
-    destination = table[key].destinations.get(server) if key in table and server.port else None
-    return destination is not None and destination.weight > 0 and destination.forwarding in TRANSLATED
+    if key not in table or not server.port or not table[key].is_serving(server):
+        return False
+    return table[key].destinations[server].forwarding in TRANSLATED
 
 
 def _are_refusals(before: Counters, after: Counters, server: Endpoint) -> bool:

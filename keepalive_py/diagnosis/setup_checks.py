@@ -37,7 +37,7 @@ def table_finding(
         return untested(Step.TABLE, "the table cannot be read")
     entry = table.get(service.table_key)
     where = str(service.key)
-    serving = sum(bool(destination.weight) for destination in entry.destinations.values()) if entry else 0
+    serving = len(entry.serving()) if entry else 0
     if serving:
         return passed(Step.TABLE, f"servers that get connections in {dataplane}: {serving}")
     # Prefer the daemon's explanation. A problem may list several services, but its evidence is of the first.

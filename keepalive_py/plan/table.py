@@ -158,6 +158,13 @@ class ServiceEntry:
         if len(self.local_addresses) > 1:
             object.__setattr__(self, "local_addresses", _in_order(tuple(self.local_addresses)))
 
+    def serving(self) -> list[Destination]:
+        """Return the destinations that get new clients, which are those with a weight."""
+        return [destination for destination in self.destinations.values() if destination.weight]
+
+    def is_serving(self, server: Endpoint) -> bool:
+        return server in self.destinations and self.destinations[server].weight > 0
+
 
 @lru_cache(maxsize=64)
 def _in_order(addresses: tuple[Address, ...]) -> tuple[Address, ...]:

@@ -12,9 +12,16 @@ SERVING = (
 )
 
 
-@pytest.mark.parametrize(("scheduler", "cause"), [("rr", "vrrp_balancing_loop"), ("mh", None)])
-def test_the_loop_is_named_where_clients_fail(tmp_path, scheduler, cause):
+@pytest.mark.parametrize(
+    ("scheduler", "is_group", "cause"),
+    [("rr", False, "vrrp_balancing_loop"), ("rr", True, "vrrp_balancing_loop"), ("mh", False, None)],
+)
+def test_the_loop_is_named_where_clients_fail(tmp_path, scheduler, is_group, cause):
     config = service("DR", servers=("10.2.0.1", "10.2.0.2")).replace("lvs_sched rr", f"lvs_sched {scheduler}")
+    if is_group:
+        grouped = config.replace(f"virtual_server {V} 80", "virtual_server group web")
+        assert grouped != config
+        config = f"virtual_server_group web {{\n{V} 80\n}}\n{grouped}"
     with closing(Pair(tmp_path, Setup("DR", config, nodes=SERVING, program=80))) as pair:
         pair.masters = lambda: [
             host for host in (pair.node, pair.partner) if V in host.output(["ip", "address", "show", "eth0"])

@@ -254,7 +254,7 @@ async def _open_ipvs(config: Config) -> AsyncIterator[Dataplane]:
 def _servers_with_weight(table: Table, key: ServiceKey) -> set[Endpoint]:
     if key not in table:
         return set()
-    return {endpoint for endpoint, server in table[key].destinations.items() if server.weight}
+    return {server.endpoint for server in table[key].serving()}
 
 
 def _run_all_checks(client: Client) -> None:

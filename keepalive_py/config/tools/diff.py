@@ -28,8 +28,9 @@ from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import Kind, keywords_of
 from keepalive_py.config.schema.value_types import Block, Lines, Script, StatusCodes
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.net import Family
 
-__all__ = ["Change", "ChangeKind", "diff", "service_name", "service_title", "shown"]
+__all__ = ["Change", "ChangeKind", "diff", "service_name", "service_title", "shown", "stored_name"]
 
 
 class ChangeKind(enum.Enum):
@@ -61,16 +62,17 @@ class Change:
         The names are parsed from the texts in `place`. For example, "virtual_server 10.0.0.1 80 TCP" gives
         the service "[10.0.0.1]:tcp:80"."""
         names = {}
+        protocol = "none"  # of a firewall mark
         for block in self.place:
             match block.split():
                 case ["virtual_server", "fwmark", mark, *_]:
                     names["service"] = f"FWM {mark}"
-                case ["virtual_server", address, port, protocol] if address != "group":
+                case ["virtual_server", "group", *_, protocol]:
+                    pass  # the log's name of the service has an index, which `place` lacks
+                case ["virtual_server", address, port, protocol]:
                     names["service"] = f"[{address}]:{protocol.lower()}:{port}"
                 case ["real_server" | "backup_real_server", address, port]:
-                    service_parts = names.get("service", "").split(":")  # it ends with protocol and port
-                    protocol = service_parts[-2] if len(service_parts) > 1 else "none"
-                    names["server"] = f"[{address}]:{protocol}:{port}"
+                    names["server"] = f"[{address}]:{protocol.lower()}:{port}"
                 case ["vrrp_instance" | "bfd_instance", name]:
                     names["instance"] = name
         return names
@@ -97,11 +99,17 @@ def diff(old: Config, new: Config) -> list[Change]:
 
 
 def service_name(service: VirtualServer) -> str:
-    """Return the head line of a virtual server, with its protocol. Kept access lists are stored under it."""
+    """Return the head line of a virtual server, with its protocol."""
     head = ServiceHead().write(service.head)
     if service.fwmark is not None:
         return f"virtual_server {head}"
     return f"virtual_server {head} {service.protocol.name}"
+
+
+def stored_name(service: VirtualServer) -> str:
+    """Return the service's `identity` as text. Kept access lists are stored under it."""
+    is_ipv6_mark = service.identity.mark_family is Family.INET6
+    return f"{service_name(service)} IPv6" if is_ipv6_mark else service_name(service)
 
 
 def service_title(service: VirtualServer) -> str:

@@ -356,12 +356,15 @@ def _has_usable_server(service: ServiceState, overrides: Overrides) -> bool:
     """Return whether a real server could serve under these overrides.
 
     A server counts if it is up, or is kept in the pool despite its failure, unless `observe_clients` has
-    ejected it. One that flap damping suppresses counts too, because it would return to an empty pool.
+    ejected it or it is leaving its pool. One that flap damping suppresses counts too, because it would return
+    to an empty pool.
     """
     able = (
         server
         for server in service.servers
-        if (server.alive or server.kept_despite_failure) and server.ejection is None
+        if (server.alive or server.kept_despite_failure)
+        and server.ejection is None
+        and not server.rs.is_leaving
     )
     return any(
         permitted_weight(overrides.of(service.vs, server.rs.endpoint), server.weight) for server in able

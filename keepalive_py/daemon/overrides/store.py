@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from keepalive_py.component import Component
+from keepalive_py.config.blocks.virtual_server import ServiceIdentity
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.health.membership import assign_overrides
@@ -58,7 +59,7 @@ class OverrideStore(Component):
         clock: Callable[[], float] = time.time,
     ) -> None:
         self.overrides = Overrides()
-        self.emptied: set[str] = set()  # virtual servers without a usable server because of overrides
+        self.emptied: set[ServiceIdentity] = set()  # services that overrides have left without a server
         self.unsaved = False  # a restart would find other overrides than apply now
         self.is_persistent = bool(state)  # a StateDirectory without a path is false
         self._state = state
@@ -86,6 +87,10 @@ class OverrideStore(Component):
         else:
             # The disk is slow. Do not delay the start, and apply the overrides when they arrive.
             self._late_restore = start_task(self._restore_late(loading), self.name)
+
+    async def configure(self, config: Config) -> None:
+        if self.emptied:
+            self.emptied &= {vs.identity for vs in config.virtual_servers}
 
     async def _restore_late(self, loading: disk.Job[list[Override] | None]) -> None:
         if restored := self._restore(await loading.result_whenever() or []):
@@ -132,18 +137,18 @@ class OverrideStore(Component):
         # empty.
         if service.usable and not self.emptied:
             return
-        name = vs_name(service.vs)
+        name, identity = vs_name(service.vs), service.vs.identity
         staying = (server for server in service.servers if not server.rs.is_leaving)
         # `usable` takes the overrides into account, while `serving` and `weight` do not. So the overrides are
         # taken for the cause if no server is usable although one would serve.
         is_empty = not service.usable and any(server.serving and server.weight for server in staying)
-        if is_empty and name not in self.emptied:
-            self.emptied.add(name)
+        if is_empty and identity not in self.emptied:
+            self.emptied.add(identity)
             text = f"VS {name}: every server that is up is drained or disabled"
             self._report("pool_emptied_by_override", text, service=name)
             log.condition("no_server", text, service=name)
-        elif not is_empty and name in self.emptied:
-            self.emptied.discard(name)
+        elif not is_empty and identity in self.emptied:
+            self.emptied.discard(identity)
             self._report("pool_refilled", f"VS {name} has a usable server again", service=name)
 
     # ------------------------------------------------------------ requests

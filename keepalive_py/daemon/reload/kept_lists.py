@@ -27,7 +27,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.language.source import SourceProblem, matching_paths
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.side_file import UnmatchedBlock
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import stored_name
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import AddressRange, parse_address
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -60,7 +60,7 @@ class Attachment(NamedTuple):
 
 
 class KeptLists(NamedTuple):
-    """Allow lists by their name, and the services that have them, by `service_name`."""
+    """Allow lists by their name, and the services that have them, by `stored_name`."""
 
     lists: Mapping[str, LastList]
     services: Mapping[str, Attachment]
@@ -104,13 +104,13 @@ class KeptLists(NamedTuple):
         lists = {name: AccessList(name, last.entries) for name, last in self.lists.items()}
         services = []
         for vs in config.virtual_servers:
-            last = self.services.get(service_name(vs))
+            last = self.services.get(stored_name(vs))
             services.append(vs if last is None else replace(vs, allow_list=last.names))
         return replace(config, allow_lists={**config.allow_lists, **lists}, virtual_servers=tuple(services))
 
     def reworded(self, diagnostics: Iterable[Diagnostic], config: Config) -> tuple[Diagnostic, ...]:
         """Correct the diagnostics of `config` which say that one of these services is open or closed."""
-        blocks = [vs for vs in config.virtual_servers if service_name(vs) in self.services]
+        blocks = [vs for vs in config.virtual_servers if stored_name(vs) in self.services]
         lists = [config.allow_lists[name] for name in _list_names(blocks) if name in config.allow_lists]
         positions = {vs.allow_list_where for vs in blocks} | {each.where for each in lists}
         return tuple(
@@ -165,7 +165,7 @@ def last_lists(old: Config, old_capture: ConfigSnapshot, kept: KeptLists, new: C
     unmatched = _unmatched_blocks(new)
     # A block that has lost its service can remain as a service of its own.
     remains = {block.where for block in unmatched.values()}
-    staying = {service_name(vs) for vs in new.virtual_servers if vs.where not in remains}
+    staying = {stored_name(vs) for vs in new.virtual_servers if vs.where not in remains}
     removed = {service: blocks for service, blocks in old_blocks.items() if service not in staying}
     old_heads = {vs.head for vs in old.virtual_servers} | {block.head for block in old.unmatched_blocks}
     for service, blocks in new_blocks.items():
@@ -252,7 +252,7 @@ def _blocks_by_service(config: Config) -> dict[str, list[VirtualServer]]:
     """Group the blocks, because a service has the lists of all its blocks."""
     blocks: dict[str, list[VirtualServer]] = {}
     for vs in config.virtual_servers:
-        blocks.setdefault(service_name(vs), []).append(vs)
+        blocks.setdefault(stored_name(vs), []).append(vs)
     return blocks
 
 

@@ -40,7 +40,7 @@ from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_lo
 from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import FINAL_KINDS, Reason, ReasonKind, reasons_of
-from keepalive_py.config.tools.diff import service_name
+from keepalive_py.config.tools.diff import stored_name
 from keepalive_py.config.unmatched_blocks import lost_extensions
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.absences import changes_by_absence
@@ -344,7 +344,7 @@ def _opened_services(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
     assert new.config is not None
     lost = new.lists_lost_since(running).services
     if lost:
-        guarded = {service_name(vs) for vs in new.config.virtual_servers if vs.allow_list}
+        guarded = {stored_name(vs) for vs in new.config.virtual_servers if vs.allow_list}
         for service, last in lost.items():
             if service not in guarded:
                 yield f"{last.cause}, so {service} would admit all clients"

@@ -108,7 +108,7 @@ class ServiceCounts:
         """Return whether every server with a weight has reached its `uthreshold`."""
         present_table = self._balancer.writer.mirror.present
         entry = present_table.get(key)
-        pool = [server for server in entry.destinations.values() if server.weight] if entry else []
+        pool = entry.serving() if entry else []
         counts = counters.destinations
         # `was_full=False` compares with `uthreshold` alone, without the hysteresis of `lthreshold`.
         return bool(pool) and all(

@@ -59,7 +59,7 @@ class ServerThresholds(Component):
         pools = {}
         for key, entry in self._table().items():
             if any(server.u_threshold for server in entry.destinations.values()):
-                pools[key] = [server for server in entry.destinations.values() if server.weight]
+                pools[key] = entry.serving()
         counters = await counters_of(self._dataplane, pools.keys()) if pools else {}
         were_full = self._full
         self._full = set()

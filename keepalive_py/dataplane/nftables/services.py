@@ -148,7 +148,7 @@ def target_of(key: ServiceKey, server: Endpoint) -> bytes:
 def targets(placed: PlacedService) -> set[bytes]:
     """Return the targets of the servers that may have persistent clients: those with a weight above 0."""
     key = placed.entry.service.key
-    return {target_of(key, server.endpoint) for server in placed.entry.destinations.values() if server.weight}
+    return {target_of(key, server.endpoint) for server in placed.entry.serving()}
 
 
 def client_mask(service: Service) -> bytes:
@@ -164,7 +164,7 @@ def client_mask(service: Service) -> bytes:
 
 def _scheduled(entry: ServiceEntry) -> list[tuple[Endpoint, int]]:
     """Return the servers that get new connections, with their shares."""
-    servers = [(server.endpoint, server.weight) for server in entry.destinations.values() if server.weight]
+    servers = [(server.endpoint, server.weight) for server in entry.serving()]
     match entry.service.scheduler:
         case "none":
             return []

@@ -6,7 +6,7 @@ import random
 from hypothesis import HealthCheck, given, settings
 from strategies import configs, loaded
 
-from keepalive_py.config.tools.diff import diff, service_name
+from keepalive_py.config.tools.diff import Change, ChangeKind, diff, service_name
 
 PROPERTY_TEST = settings(deadline=None, suppress_health_check=list(HealthCheck), max_examples=50)
 
@@ -173,3 +173,8 @@ def test_commands_and_lists_are_shown_as_they_are_written():
         "~ vrrp_instance a: notify_master '/bin/echo a' -> '/bin/echo b'",
         "~ vrrp_instance a: virtual_ipaddress 10.0.0.1/24, 10.0.0.9/32 -> 10.0.0.2/24, 10.0.0.9/32",
     ]
+
+
+def test_a_server_of_a_group_is_named_with_its_protocol():
+    change = Change(ChangeKind.ADDED, ("virtual_server group web UDP", "real_server 10.0.0.1 53"))
+    assert change.subjects() == {"server": "[10.0.0.1]:udp:53"}

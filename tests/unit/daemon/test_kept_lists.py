@@ -239,3 +239,18 @@ async def test_services_with_the_same_servers_each_keep_their_own_list_at_a_new_
     async with node.started():
         services = node.runtime.running.config.virtual_servers
         assert [(vs.endpoint.port, bool(vs.allow_list)) for vs in services] == [(80, False), (81, True)]
+
+
+@pytest.mark.parametrize("losing", ["inet", "inet6"])
+async def test_each_family_of_a_mark_keeps_its_own_list(node, losing):
+    def marked(family, server):
+        lines = f"ip_family {family}\nlb_algo rr\nlb_kind NAT\ninclude acl/{family}.*.conf\n"
+        return f"virtual_server fwmark 3 {{\n{lines}real_server {server} 80 {{\n}}\n}}\n"
+
+    main = LIST + marked("inet", "10.0.0.1") + marked("inet6", "fd00::1")
+    await node.restart({MAIN: main, "acl/inet.a.conf": ATTACHED, "acl/inet6.a.conf": ATTACHED})
+    node.write({f"acl/{losing}.a.conf": None})
+    async with node.started():
+        lists = [vs.allow_list for vs in node.runtime.running.config.virtual_servers]
+    kept, own = ("office (kept)",), ("office",)
+    assert lists == ([kept, own] if losing == "inet" else [own, kept])

@@ -11,8 +11,10 @@ import pytest
 from daemon_rig import Announced, Rig, Start, config_of, virtual_server
 from until import until
 
+from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.control_backend import ControlBackend
+from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.system.state_directory import StateDirectory
@@ -263,3 +265,34 @@ async def test_what_could_not_be_written_down_is_said_and_written_later(
         assert state.load(Format("overrides.json", 2), dict)["overrides"]
     await until(lambda: "Overrides are saved again" in rig.lines)
     assert not state.load(Format("overrides.json", 2), dict)["overrides"]
+
+
+async def test_a_leaving_server_does_not_count_as_the_last_one(start: Start) -> None:
+    rig = await start(TWO)
+    leaver = rig.balancer.services[0].servers[1]
+    leaver.count(-1)
+    leaver.rs = replace(leaver.rs, departure=Departure.DRAINING)
+    leaver.count(1)
+    with pytest.raises(ApiError, match="no server would be left"):
+        await give(rig, "drain", A)
+
+
+async def test_one_family_of_a_mark_stays_empty_beside_the_other(start: Start) -> None:
+    rig = await start(
+        "".join(
+            f"virtual_server fwmark 3 {{\nlb_algo rr\nlb_kind NAT\nreal_server {server} 80 {{\n}}\n}}\n"
+            for server in (A, "fd00::1")
+        )
+    )
+    await give(rig, "drain", A, force=True)
+    await give(rig, "weight", "fd00::1", weight=5)
+    assert [kind for kind in kinds(rig) if kind.startswith("pool_")] == ["pool_emptied_by_override"]
+    assert control(rig).status()["services"]["emptied_by_override"] == 1
+
+
+async def test_a_removed_service_is_not_counted_as_empty(start: Start) -> None:
+    other = virtual_server(B, address="10.0.0.2")
+    rig = await start(virtual_server(A) + other)
+    await give(rig, "drain", A, force=True)
+    await rig.reload(config_of(other))
+    assert control(rig).status()["services"]["emptied_by_override"] == 0
