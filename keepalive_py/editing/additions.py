@@ -17,6 +17,7 @@ from keepalive_py.editing.copies import copy_of
 from keepalive_py.editing.document import NewLine, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
 from keepalive_py.editing.findings import note, warning
+from keepalive_py.editing.inherited import adopt
 from keepalive_py.editing.keyword_paths import declarations, descend, find_entries, takes_name
 from keepalive_py.editing.keywords import Settings, set_in, unset_keyword, watch_effect
 from keepalive_py.editing.layout import Layout
@@ -52,6 +53,7 @@ def add(
     if isinstance(keyword.kind, Block):
         if value is not None:
             raise EditError(f"`{keyword.name}` is a block: give its keywords with --set, or `settings`")
+        adopt(node, path, service, server)
         for index in range(len(scopes)):
             _NewBlock(node, path, service, server, index).add(like, settings)
     elif like is not None or settings:

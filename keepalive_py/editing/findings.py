@@ -32,6 +32,7 @@ from keepalive_py.net import Address
 __all__ = [
     "ROUTE_SELECTORS",
     "Finding",
+    "attributes_of",
     "destination_of",
     "finding_of",
     "new_findings",
@@ -44,6 +45,7 @@ __all__ = [
 
 # Routes to one destination that differ in one of these attributes serve different purposes.
 ROUTE_SELECTORS: Final = ("table", "priority", "tos", "src")
+ROUTE_DEFAULTS: Final = (("table", "main"), ("table", 254), ("priority", 0), ("tos", 0))
 SEVERITIES: Final[Mapping[Severity, Literal["note", "warning", "error"]]] = {
     Severity.NOTE: "note",
     Severity.WARNING: "warning",
@@ -177,7 +179,7 @@ def _claimed_twice(config: Config) -> list[tuple[str, Diagnostic]]:
             for line in lines
         ]
         for route in instance.virtual_routes:
-            selectors = [dict(route.attributes).get(each) for each in ROUTE_SELECTORS]
+            selectors = [attributes_of(route).get(each) for each in ROUTE_SELECTORS]
             what = f"a route to {destination_of(route) or 'default'}"
             claims.append((what, (route.family, *selectors), "virtual_routes"))
         for what, scope, keyword in claims:
@@ -187,6 +189,11 @@ def _claimed_twice(config: Config) -> list[tuple[str, Diagnostic]]:
                 found.append(("", warning("listed-twice", summary, instance.where, "unset one of them")))
             owners.setdefault((what, scope), place)
     return found
+
+
+def attributes_of(route: VirtualRoute) -> dict[str, object]:
+    """Return the attributes of a route, without those that only repeat the kernel's default."""
+    return {name: value for name, value in route.attributes if (name, value) not in ROUTE_DEFAULTS}
 
 
 def destination_of(route: VirtualRoute) -> object:

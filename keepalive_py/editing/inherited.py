@@ -6,6 +6,7 @@ tell the second command that the check which it finds is a default, and not what
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -21,7 +22,7 @@ from keepalive_py.editing.scopes import ServerBlock, select_servers
 from keepalive_py.editing.session import Node
 from keepalive_py.editing.values import Request, is_off
 
-__all__ = ["give_way"]
+__all__ = ["adopt", "give_way", "paths_for"]
 
 # These say when a check runs or gives up, and not what it tests.
 TIMING: Final = {*FOR_CHECKS, "connect_timeout", "misc_timeout", "nb_get_retry"} - {"virtualhost"}
@@ -39,13 +40,13 @@ def give_way(node: Node, path: str, value: Request, service: str | None, server:
     for block in select_servers(layout, service, server):
         if is_off(declarations(block.scope.grammar, steps)[-1], value):
             return
+        checks = _inherited(layout, block, steps[0])
         replaced = _replaced(layout, block, steps, value)
         for entry in replaced:
             is_in_side = entry.parent in block.scope.side
             splices.append(
                 block.scope.remove_from_side(layout, entry) if is_in_side else layout.remove(entry)
             )
-        checks = _inherited(layout, block, steps[0])
         is_changed = bool(replaced or set_in(layout, [block.scope], path, value))
         if is_changed and len(checks) == 1 and len(steps) > 2:
             splices += _mark_removal(layout, checks[0])
@@ -55,6 +56,25 @@ def give_way(node: Node, path: str, value: Request, service: str | None, server:
             findings += _expectations_of_old_page(layout, block, steps)
     node.apply(splices)
     node.remarks.append(lambda _: findings)
+
+
+def paths_for(layout: Layout, path: str, service: str | None, server: str) -> list[str]:
+    """Return a path for each of several inherited checks if `path` leads to a timeout or the like, which
+    suits them all. Return any other path as it is."""
+    kind, _, keyword = path.partition("/")
+    if kind not in KINDS or keyword not in TIMING:
+        return [path]
+    count = min(len(_inherited(layout, block, kind)) for block in select_servers(layout, service, server))
+    return [f"{kind} {number + 1}/{keyword}" for number in range(count)] if count > 1 else [path]
+
+
+def adopt(node: Node, path: str, service: str | None, server: str | None) -> None:
+    """Remove the mark of an inherited check to which a block is added, so that `set` spares that block."""
+    kind = re.split("[ /]", path)[0]
+    if server is not None and kind in KINDS and "/" in path:
+        layout = node.layout
+        checks = (each for block in select_servers(layout, service, server) for each in _checks(block, kind))
+        node.apply([splice for check in checks for splice in _mark_removal(layout, check)])
 
 
 def _checks(server: ServerBlock, *kinds: str) -> list[Entry]:
@@ -79,14 +99,14 @@ def _mark_removal(layout: Layout, check: Entry) -> list[Splice]:
 def _replaced(layout: Layout, server: ServerBlock, steps: Sequence[str], value: Request) -> list[Entry]:
     """Return the inherited blocks among which the path does not choose, or the `url` of another page."""
     checks = _inherited(layout, server, steps[0])
-    if len(checks) > 1 and len(steps) > 1:
-        return checks
-    inner = checks[0].named(steps[1]) if checks and len(steps) > 2 else []
-    if len(inner) == 1 and not (
-        steps[-1] == "path" and set_in(layout, [server.scope], "/".join(steps), value)
-    ):
+    is_of_page = len(steps) > 2
+    if not checks or len(steps) == 1 or (is_of_page and steps[-1] != "path"):
         return []
-    return inner
+    if len(checks) > 1:
+        return checks
+    pages = checks[0].named(steps[1]) if is_of_page else []
+    has_path = len(pages) == 1 and not set_in(layout, [server.scope], "/".join(steps), value)
+    return [] if has_path else pages
 
 
 def _findings(

@@ -33,7 +33,7 @@ from keepalive_py.config.tools.plain_values import line_of
 from keepalive_py.dataclasses import replace
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
-from keepalive_py.editing.findings import ROUTE_SELECTORS, destination_of, warning
+from keepalive_py.editing.findings import ROUTE_SELECTORS, attributes_of, destination_of, warning
 from keepalive_py.editing.keyword_paths import (
     declarations,
     descend,
@@ -273,7 +273,7 @@ def _requested_words(layout: Layout, keyword: Keyword, value: Request) -> list[l
 
 
 def in_other_lists(layout: Layout, path: str, value: Request) -> Iterator[Diagnostic]:
-    """After a removal that found nothing, warn if another list has that address, route or rule."""
+    """After a removal that found nothing, warn of that entry in another list, and of a similar route."""
     name = path.rpartition("/")[2].strip()
     family = next((names for names in RELATED_LISTS if name in names), ())
     if not family:
@@ -292,6 +292,18 @@ def in_other_lists(layout: Layout, path: str, value: Request) -> Iterator[Diagno
                     yield warning(
                         "still-there", summary, layout.place(item.entry.line.span), "unset it there"
                     )
+                elif other == path and any(_resembles(item.value, each.value) for each in wanted):
+                    summary = f"`{item.entry.line.raw}` stays, because it is another route"
+                    where = layout.place(item.entry.line.span)
+                    yield warning("still-there", summary, where, "to remove it, give the whole entry")
+
+
+def _resembles(value: object, wanted: object) -> bool:
+    """Tell whether two routes lead to the same address, whatever their tables and prefix lengths."""
+    if not (isinstance(value, VirtualRoute) and isinstance(wanted, VirtualRoute)):
+        return False
+    first, second = (route.destination and route.destination.ip for route in (value, wanted))
+    return first == second
 
 
 def _selected(layout: Layout, target: _Target, items: Sequence[_Item], words: list[str]) -> list[_Item]:
@@ -323,16 +335,18 @@ def _begins_with(kind: Kind, item: _Item, wanted: _Item) -> bool:
         has_options = item.words[1 : len(wanted.words)] == wanted.words[1:]
         if has_options and _subject(item.value) == _subject(wanted.value):
             return True
-    if isinstance(wanted.value, VirtualRoute) and _is_about_same(item.value, wanted.value):
-        # The words of a route have no order.
-        return _properties(wanted.value) <= _properties(item.value)
+    if isinstance(wanted.value, VirtualRoute) and isinstance(item.value, VirtualRoute):
+        if _is_about_same(item.value, wanted.value):  # the words of a route have no order
+            return _properties(wanted.value) <= _properties(item.value)
+        if not _have_same_table(item.value, wanted.value):
+            return False
     start = Entry(line_of(item.words[: len(wanted.words)]), None)
     return len(item.words) > len(wanted.words) and _comparable(value_of(kind, start)) == wanted.value
 
 
 def _properties(value: VirtualRoute | VirtualRule) -> set[tuple[str, object]]:
     """Return what the line of a route or rule says, apart from a route's destination."""
-    said: dict[str, object] = dict(value.attributes)
+    said = attributes_of(value) if isinstance(value, VirtualRoute) else dict(value.attributes)
     if isinstance(value, VirtualRoute):
         said |= {
             "dev": value.interface,
@@ -352,12 +366,17 @@ def _properties(value: VirtualRoute | VirtualRule) -> set[tuple[str, object]]:
     return {(name, each) for name, each in said.items() if each is not None}
 
 
+def _have_same_table(first: VirtualRoute, second: VirtualRoute) -> bool:
+    """As for `ip route delete`, a route that names no table is in the main one."""
+    return attributes_of(first).get("table") == attributes_of(second).get("table")
+
+
 def _is_about_same(value: object, wanted: object) -> bool:
     """Tell whether an entry is about what a request names, although its options may differ."""
     if isinstance(value, VirtualRoute) and isinstance(wanted, VirtualRoute):
         selectors = {each for each in _properties(wanted) if each[0] in ROUTE_SELECTORS}
         has_destination = (value.family, destination_of(value)) == (wanted.family, destination_of(wanted))
-        return has_destination and selectors <= _properties(value)
+        return has_destination and _have_same_table(value, wanted) and selectors <= _properties(value)
     if isinstance(value, VirtualRule) and isinstance(wanted, VirtualRule):
         return _properties(wanted) <= _properties(value)
     return _subject(wanted) is not None and _subject(value) == _subject(wanted)

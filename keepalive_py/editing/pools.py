@@ -42,7 +42,8 @@ FOR_CHECKS: Final = {"delay_loop", "virtualhost", *(keyword.name for keyword in 
 # The lines that alone decide what their check tests, whichever server it belongs to.
 TARGET_LINES: Final = {("MISC_CHECK", "misc_path"), ("FILE_CHECK", "track_file"), ("BFD_CHECK", "name")}
 MARK: Final = " # from the pool"  # follows an inherited check: see `inherited`
-WRITTEN_MARK: Final = re.compile(rf"[ \t]*{MARK}")  # formatting may change the blanks
+# Formatting may change the blanks.
+WRITTEN_MARK: Final = re.compile(rf"[ \t]*{MARK}(?=[ \t\r]*$)", re.MULTILINE)
 
 
 class Checks(NamedTuple):
@@ -247,7 +248,8 @@ def lines_about_another_host(parts: Sequence[Entry], address: Address) -> Iterat
 
 def is_drained(parts: Sequence[Entry]) -> bool:
     """Tell whether the entries of a server give it the weight 0."""
-    return [line.line.text(1) for part in parts for line in part.named("weight")][-1:] == ["0"]
+    weights = [line.line.text(1) for part in parts for line in part.named("weight")]
+    return bool(weights and re.fullmatch("0+", weights[-1] or ""))
 
 
 def _ancestors(entry: Entry) -> Iterator[Entry]:

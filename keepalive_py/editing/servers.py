@@ -29,7 +29,7 @@ from keepalive_py.editing.copies import copy_of
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, NodesDisagree, UnknownTarget
 from keepalive_py.editing.findings import note, warning
-from keepalive_py.editing.inherited import give_way
+from keepalive_py.editing.inherited import give_way, paths_for
 from keepalive_py.editing.keywords import (
     Settings,
     overridden_by,
@@ -449,9 +449,10 @@ def set_keyword_or_servers(
 ) -> None:
     """Do `config set`, for which the value of `real_server` is the list of a service's servers."""
     if path != "real_server" or service is None or server is not None:
-        if server is not None:
-            give_way(node, path, value, service, server)
-        set_keyword(node, path, value, service, server)
+        for each in [path] if server is None else paths_for(node.layout, path, service, server):
+            if server is not None:
+                give_way(node, each, value, service, server)
+            set_keyword(node, each, value, service, server)
         return
     servers = value.lines[-1] if isinstance(value, Arguments) else value
     if not isinstance(servers, list | tuple) or not servers:
@@ -474,7 +475,13 @@ def replace_servers(node: Node, service: str, servers: Sequence[str], *, like_fi
         kept = {endpoint for endpoints in found.values() for endpoint in endpoints}
         new = [server for server, endpoints in found.items() if not endpoints]
         if new and old and not like_first:
-            _add_like_model(node, name, new, pool, pool.model(kept))
+            model = pool.model(kept)
+            if not kept and pool.has_checks and KINDS.isdisjoint(model.shared):
+                raise EditError(
+                    f"no server of {name} would have a check, because the present ones pass none on:"
+                    f" first add the new servers with `add-server SERVER --like {_exact_name(pool.example)}`"
+                )
+            _add_like_model(node, name, new, pool, model)
         else:
             for server in new:
                 add_server(node, server, name, _exact_name(old[0]) if old else None, {}, follows_pool=False)

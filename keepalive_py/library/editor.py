@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
-from typing import Self
+from typing import Any, Self
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.editing.additions import add
@@ -21,6 +21,17 @@ from keepalive_py.library.configuration import Configuration, FilePath, configur
 from keepalive_py.library.vrrp_blocks import Tracker, VirtualAddress
 
 __all__ = ["Editor"]
+
+Entries = Value | VirtualAddress | Tracker | Sequence[VirtualAddress | Tracker]
+
+
+def _as_value(entries: Entries | None) -> Any:
+    """Replace each address or tracker that `load` has returned by its text."""
+    if isinstance(entries, list | tuple):
+        return [_as_value(entry) for entry in entries]
+    if isinstance(entries, Tracker):
+        return entries.name
+    return str(entries) if isinstance(entries, VirtualAddress) else entries
 
 
 class Editor:
@@ -130,20 +141,14 @@ class Editor:
     def unset(
         self,
         keyword: str,
-        value: Value | VirtualAddress | Tracker | None = None,
+        value: Entries | None = None,
         *,
         service: str | None = None,
         server: str | None = None,
     ) -> bool:
         """Remove a keyword, or a block such as a health check. With `value`, remove only that entry of a
         list."""
-        entry = (
-            str(value)
-            if isinstance(value, VirtualAddress)
-            else value.name
-            if isinstance(value, Tracker)
-            else value
-        )
+        entry = _as_value(value)
         return self._session.apply(lambda node: unset_keyword(node, keyword, service, server, entry))
 
     def configuration(self, *, config_id: str | None = None) -> Configuration:

@@ -26,6 +26,7 @@ OTHER_FILES = {
 OUR_PARTS = [
     "real_server 10.0.0.1 80 {\nweight 1\n}\n",
     " 10.0.0.1/24\n 2001:db8::1\n",
+    "  $VIP dev eth0\n",
     " $A=1\n@lb1 priority 5\n",
 ]
 

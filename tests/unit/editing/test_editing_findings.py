@@ -595,3 +595,53 @@ def test_the_preview_of_many_changes_is_a_patch(seed):
     diff = unified_diff({"file": "".join(old)}, {"file": "".join(new)})
     subprocess.run(["patch", "-s", "-F0", MAIN], input=diff.encode(), check=True)
     assert MAIN.read_text() == "".join(new)
+
+
+def test_a_copy_keeps_a_comment_that_begins_like_the_mark():
+    MAIN.write_text(pool(f"weight 2 # from the pool of spares\n{TCP}"))
+    findings("add_server", "10.0.0.9", like="10.0.0.1")
+    assert MAIN.read_text().count("weight 2 # from the pool of spares\n") == 2
+
+
+@pytest.mark.parametrize(
+    ("checks", "path"),
+    [
+        ("".join(f"TCP_CHECK {{\nconnect_port {n}\n}}\n" for n in (81, 82)), "TCP_CHECK/connect_timeout"),
+        (MISC + MISC.replace("db1", "db2"), "MISC_CHECK/misc_timeout"),
+    ],
+)
+def test_a_timeout_applies_to_all_inherited_checks(run, checks, path):
+    MAIN.write_text(pool(checks, checks))
+    run("add-server", "10.0.0.9", "--service", SHOP)
+    status, text = run("set", path, "7", "--server", "10.0.0.9")
+    assert status == 0, text
+    keyword = path.partition("/")[2]
+    assert checks_of("10.0.0.9") == [{**check, keyword: 7} for check in checks_of("10.0.0.1")]
+
+
+def test_a_status_for_one_of_several_inherited_pages_needs_its_number(run):
+    MAIN.write_text(pool(HTTP, HTTP))
+    run("add-server", "10.0.0.9", "--service", SHOP)
+    status, text = run("set", "HTTP_GET/url/status_code", "204", "--server", "10.0.0.9")
+    assert (status, "url 1" in text) == (1, True), text
+
+
+def test_a_page_that_was_added_to_an_inherited_check_is_not_replaced(run):
+    MAIN.write_text(pool(DIGEST, DIGEST))
+    run("add-server", "10.0.0.9", "--service", SHOP)
+    assert run("add", "HTTP_GET/url", "--set", "path", "/mine", "--server", "10.0.0.9")[0] == 0
+    assert run("set", "HTTP_GET/url/path", "/b", "--server", "10.0.0.9")[0] == 1
+    assert "/mine" in MAIN.read_text()
+
+
+@pytest.mark.parametrize("bodies", [(TCP, TCP.replace("3", "4")), (MISC,)])
+def test_a_list_does_not_replace_all_checked_servers_by_unchecked_ones(run, bodies):
+    MAIN.write_text(pool(*bodies))
+    replace = ("set", "real_server", "10.0.0.8", "10.0.0.9", "--service", SHOP)
+    status, text = run(*replace)
+    assert (status, MAIN.read_text()) == (1, pool(*bodies))
+    assert "--like 10.0.0." in text
+    for server in replace[2:4]:
+        assert run("add-server", server, "--like", "10.0.0.1")[0] == 0
+    assert run(*replace)[0] == 0
+    assert all(servers().values())

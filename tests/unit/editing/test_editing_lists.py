@@ -381,3 +381,23 @@ def test_each_value_of_the_settings_can_be_written_back():
             editor.set(path, value, **target)
     assert editor.changes() == []
     assert editor.diff()
+
+
+@pytest.mark.parametrize("words", ["", "table main", "table 254", "metric 0"])
+def test_a_repeated_removal_spares_the_route_of_another_table(words):
+    other = TEXT.replace("10.9.0.0/16 dev eth0", "10.9.0.0/16 dev eth0 table 100")
+    MAIN.write_text(other.replace("routes {\n", "routes {\n10.9.0.0/16 dev eth0\n"))
+    request = ("unset", f"{WEB}/virtual_routes", f"10.9.0.0/16 dev eth0 {words}")
+    assert saved(*request) == other
+    assert "table 100" in warnings(*request)["still-there"]
+    assert not Editor(MAIN).unset(*request[1:])
+
+
+def test_a_route_that_is_named_without_its_prefix_length_is_said_to_stay():
+    assert "10.9.0.0/16" in warnings("unset", f"{WEB}/virtual_routes", "10.9.0.0")["still-there"]
+
+
+def test_the_addresses_that_the_library_has_read_can_be_removed():
+    addresses = list(load(MAIN).vrrp_instance("web").addresses)
+    saved("add", ADDRESSES, "192.0.2.12")
+    assert "192.0.2.11" not in saved("unset", ADDRESSES, addresses)

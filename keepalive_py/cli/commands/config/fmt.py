@@ -27,6 +27,7 @@ COMMENT: Final = re.compile(r"[#!].*")
 OTHER_LINE: Final = re.compile(
     r"include[a-z_]*\s.*"
     r"|\$\w+\s*=.*|\$\{?\w+\}?|[@~].*"  # a definition, its use, a condition or a loop of the preprocessor
+    r"|\$(?:[A-Z\d_]+|\{\w+\})\s.*"  # a variable before other words, unlike rsyslog's `$ModLoad imfile`
     r"|(?:[\d./-]+|[\da-fA-F]*:[\da-fA-F]*:[\da-fA-F:./-]*)(?:\s.*)?"  # an address in a list
 )
 
