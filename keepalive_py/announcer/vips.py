@@ -9,7 +9,7 @@ of the address's own family.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
 from keepalive_py.config.blocks.bgp_announcer import AnnouncedVip, BgpAnnouncer, ServiceName
 from keepalive_py.config.model import Config
@@ -40,6 +40,9 @@ class Target:
         return str(ServiceName(self.key.protocol, self.key.endpoint.port))
 
 
+TargetsByMark = dict[tuple[int, Family], list[Target]]
+
+
 @dataclass(frozen=True, slots=True)
 class Vip:
     """A virtual address, with the services on which its announcement depends.
@@ -65,7 +68,8 @@ def vips_of(config: Config, block: BgpAnnouncer, marks: FwmarkAllocation = NO_MA
     """Return the addresses of virtual servers in the order of the configuration, then those that only a `vip`
     block names."""
     by_address: dict[Address, list[Target]] = {}
-    by_mark: dict[int, list[Target]] = {}
+    # A service that is left out for lack of servers has an empty list, and so is missing for its addresses.
+    by_mark: TargetsByMark = {(vs.fwmark, vs.family): [] for vs in config.empty_services if vs.fwmark}
     for index, vs in enumerate(config.virtual_servers):
         # If IPVS serves the whole group through firewall marks, these are their keys, one for each family.
         group_keys = marks.of_group(vs.group, vs.protocol) if vs.group is not None else ()
@@ -73,7 +77,7 @@ def vips_of(config: Config, block: BgpAnnouncer, marks: FwmarkAllocation = NO_MA
         for slot in slots(vs, config):  # its services; a group has several
             key = slot.service.key
             if key.endpoint is None:
-                by_mark.setdefault(key.fwmark, []).append(Target(index, key, key))
+                by_mark.setdefault((key.fwmark, key.family), []).append(Target(index, key, key))
             else:
                 target = Target(index, key, mark_key_by_family.get(key.family, key))
                 by_address.setdefault(key.endpoint.address, []).append(target)
@@ -92,7 +96,7 @@ def _is_announced(address: Address, block: BgpAnnouncer) -> bool:
 def _vip(
     address: Address,
     targets: list[Target],
-    by_mark: Mapping[int, list[Target]],
+    by_mark: TargetsByMark,
     block: BgpAnnouncer,
     vip_block: AnnouncedVip | None,
 ) -> Vip:
@@ -111,11 +115,11 @@ def _vip(
 
 
 def _named(
-    name: ServiceName, family: Family, targets: list[Target], by_mark: Mapping[int, list[Target]]
+    name: ServiceName, family: Family, targets: list[Target], by_mark: TargetsByMark
 ) -> Iterator[Target]:
     if name.protocol is None:  # it names a firewall mark
-        marked = by_mark.get(name.fwmark, [])
-        yield from [target for target in marked if target.key.family is family] or marked
+        other = Family.INET6 if family is Family.INET else Family.INET
+        yield from by_mark.get((name.fwmark, family), by_mark.get((name.fwmark, other), []))
         return
     for target in targets:
         endpoint = target.key.endpoint

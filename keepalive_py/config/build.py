@@ -452,7 +452,7 @@ def _build_config(top: Draft, files: tuple[str, ...], loader: _Loader) -> Config
     context = _build_context(values, global_defs)
     # If several blocks describe one service, a real server that they share gets the checks of them all.
     services = with_joint_checks(_build_virtual_servers(top, loader, context))
-    values["virtual_servers"] = with_shared_marks(services)
+    values["virtual_servers"] = with_shared_marks(services, context.empty_services)
     values["global_defs"] = global_defs
     # The build has collected in `context` the virtual servers that it left out for lack of real servers.
     values["empty_services"] = context.empty_services

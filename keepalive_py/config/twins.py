@@ -23,9 +23,14 @@ def twin_key(vs: VirtualServer) -> Hashable:
     return vs.identity, vs.family
 
 
-def with_shared_marks(services: list[VirtualServer]) -> list[VirtualServer]:
-    """Set `shares_mark` in each IPv6 service that only looks like a twin of an IPv4 service."""
-    ipv4_marks = {vs.fwmark for vs in services if vs.fwmark is not None and vs.family is Family.INET}
+def with_shared_marks(services: list[VirtualServer], empty: list[VirtualServer]) -> list[VirtualServer]:
+    """Set `shares_mark` in each IPv6 service that only looks like a twin of an IPv4 service.
+
+    That may be among the `empty` ones, which are left out. Its label must not pass to a healthy service.
+    """
+    ipv4_marks = {
+        vs.fwmark for vs in (*services, *empty) if vs.fwmark is not None and vs.family is Family.INET
+    }
     return [
         replace(vs, shares_mark=True) if vs.family is Family.INET6 and vs.fwmark in ipv4_marks else vs
         for vs in services

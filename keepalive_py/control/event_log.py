@@ -25,7 +25,7 @@ from keepalive_py.aliases.names import FORMER_KINDS
 from keepalive_py.health.events import CheckReported, Event, ServerEvent, is_health_of_leaver
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields, kind
-from keepalive_py.health.messages.names import rs_name, vs_label
+from keepalive_py.health.messages.names import rs_name, vs_key
 from keepalive_py.printable import printable
 from keepalive_py.system.switch_interval import TimeSlice
 
@@ -136,7 +136,7 @@ class EventLog:
             entry = self._append(at, event)
             if isinstance(event, ServerEvent):
                 # Interned, so that the keys of all servers of a virtual server share one string.
-                server = sys.intern(vs_label(event.vs)), rs_name(event.vs, event.rs.endpoint)
+                server = sys.intern(vs_key(event.vs)), rs_name(event.vs, event.rs.endpoint)
                 recent = self.changes.get(server, ())[-(MAX_CHANGES - 1) :]
                 self.changes[server] = (*recent, entry)
 

@@ -129,7 +129,8 @@ class Configuration:
         if not matches:
             raise LookupError(f"there is no virtual server `{service}`")
         if len(matches) > 1:
-            names = ", ".join(view.id for view in matches)
+            ids = [view.id for view in matches]
+            names = ", ".join(f"{each} IPv4" if f"{each} IPv6" in ids else each for each in ids)
             raise LookupError(f"`{service}` is ambiguous: name one of {names}")
         return matches[0]
 

@@ -121,8 +121,11 @@ def _report_empty_service(draft: Draft, context: BuildContext, *, has_backups: b
         summary = f"{draft.title} has no real servers: it is left out"
         draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=has_backups, drops_block=True)
     head = draft.head
+    family = draft.values.get("family") or Family.INET
     context.empty_services.append(
-        VirtualServer(endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, where=draft.where)
+        VirtualServer(
+            endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, family=family, where=draft.where
+        )
     )
 
 

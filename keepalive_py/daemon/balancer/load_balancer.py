@@ -58,7 +58,7 @@ from keepalive_py.health.events import Event
 from keepalive_py.health.membership import settle
 from keepalive_py.health.messages import event_messages
 from keepalive_py.health.messages.event_fields import fields
-from keepalive_py.health.messages.names import vs_label
+from keepalive_py.health.messages.names import vs_key
 from keepalive_py.health.override import Override
 from keepalive_py.health.reload import reload as reload_health
 from keepalive_py.health.report import report
@@ -247,7 +247,7 @@ class LoadBalancer:
             had_overrides = bool(self.overrides.overrides.by_key)
             unchanged = find_unchanged(self.services, config.virtual_servers)
             outdated = [service for service in self.services if service not in unchanged]
-            old_names = {vs_label(service.vs) for service in outdated}
+            old_names = {vs_key(service.vs) for service in outdated}
             old_checkers = [checker for service in outdated for checker in service.checkers()]
             services = await move_services(config, outdated, unchanged, mover.move)
             fwmarks = await self.desired.allocate_fwmarks(config, self.writer.mirror.present)
@@ -298,7 +298,7 @@ class LoadBalancer:
         if had_overrides or self.overrides.overrides.by_key:
             self._apply_overrides(changed)
         self.probes.forget_removed(old_checkers)
-        names = {vs_label(service.vs) for service in changed}
+        names = {vs_key(service.vs) for service in changed}
         self.event_log.forget(removed_servers(self.event_log.changes, names, related))
         if mover.event_driven or self.event_checks.has_removed():
             await self.event_checks.follow(mover.event_driven, change.config)

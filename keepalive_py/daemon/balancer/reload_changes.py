@@ -14,7 +14,7 @@ from typing import Final
 
 from keepalive_py import dataclasses
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.health.messages.names import rs_name, vs_label
+from keepalive_py.health.messages.names import rs_name, vs_key
 from keepalive_py.health.reload import identity
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.system.switch_interval import TimeSlice
@@ -124,7 +124,7 @@ def removed_servers(
     logged_names = {name for name, _ in candidates}
     present: set[tuple[str, str]] = set()
     for service in changed:
-        name = vs_label(service.vs)
+        name = vs_key(service.vs)
         if name in logged_names:
             present.update((name, rs_name(service.vs, server.rs.endpoint)) for server in service.servers)
     return candidates - present

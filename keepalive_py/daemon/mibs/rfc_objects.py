@@ -116,7 +116,7 @@ V3_ROUTERS: Final[Columns[Router]] = {
     8: (INTEGER, lambda row: len(row.instance.router.addresses)),
     9: (INTEGER, lambda row: round(row.instance.router.advert_interval * 100)),
     10: (INTEGER, lambda row: truth(row.instance.router.preempt)),
-    11: (INTEGER, lambda row: truth(row.instance.accept_mode)),
+    11: (INTEGER, lambda row: truth(row.instance.block.accept)),
     12: (Type.TIME_TICKS, lambda row: row.up_for * 100),
     13: (INTEGER, lambda _: ACTIVE),
 }

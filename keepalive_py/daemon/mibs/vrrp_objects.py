@@ -136,7 +136,7 @@ INSTANCES: Final[Columns[Instance]] = {
     25: (STRING, lambda row: _command(row.block.notify_stop)),
     26: (STRING, lambda row: _command(row.block.notify)),
     # Accept mode is a feature of version 3, so version 2 gets neither true nor false.
-    27: (INTEGER, lambda row: 0 if row.router.version == 2 else truth(row.accept_mode)),
+    27: (INTEGER, lambda row: 0 if row.router.version == 2 else truth(row.block.accept)),
     28: (INTEGER, lambda row: truth(row.block.promote_secondaries)),
     29: (INTEGER, lambda _: FALSE),  # links are never polled
     30: (INTEGER, lambda row: row.router.version),

@@ -43,7 +43,7 @@ from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.decision import before_override, is_served, shown, sorry_weight, tier_of
 from keepalive_py.health.guards import damping, depool
 from keepalive_py.health.history import History, Run
-from keepalive_py.health.messages.names import rs_name, vs_label
+from keepalive_py.health.messages.names import rs_name, vs_key, vs_label
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.notify.notifier import Notifier
@@ -288,7 +288,7 @@ def real_server(
     state, weight = shown(service, server)
     _, pool_weight = before_override(service, server, tier_of(service))
     latest_changes = (
-        context.balancer.event_log.changes_of(vs_label(service.vs), name) if context.history else []
+        context.balancer.event_log.changes_of(vs_key(service.vs), name) if context.history else []
     )
     return {
         "server": name,

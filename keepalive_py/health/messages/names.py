@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.net import Endpoint, Family, Protocol
 
 PROTOCOL_NAMES: Final = {protocol: protocol.name.lower() for protocol in Protocol}
 
@@ -27,6 +27,11 @@ def vs_name(vs: VirtualServer) -> str:
 def vs_label(vs: VirtualServer) -> str:
     """Return the name, or `FWM MARK IPv6` if an IPv4 service has the same mark."""
     return f"{vs_name(vs)} IPv6" if vs.shares_mark else vs_name(vs)
+
+
+def vs_key(vs: VirtualServer) -> str:
+    """Return a text that tells the service from all others and, unlike its label, never changes."""
+    return f"{vs_name(vs)} IPv6" if vs.fwmark is not None and vs.family is Family.INET6 else vs_name(vs)
 
 
 def rs_name(vs: VirtualServer, endpoint: Endpoint) -> str:

@@ -52,7 +52,7 @@ def _data(instance: Instance, state: State) -> dict[str, Any]:
         "promote_secondaries": block.promote_secondaries and own_interface == block.interface,
         "adver_int": _short(router.advert_interval),
         "master_adver_int": _short(status["master_interval_seconds"]),
-        "accept": int(instance.accept_mode),
+        "accept": int(block.accept),
         "nopreempt": not router.preempt,
         "preempt_delay": int(router.preempt_delay),
         "state": state_number,

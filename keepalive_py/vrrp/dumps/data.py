@@ -171,7 +171,7 @@ def _settings(instance: Instance) -> Lines:
     yield "Advert interval = " + (
         f"{interval:g} sec" if router.version == 2 else f"{interval * 1000:g} milli-sec"
     )
-    yield f"Accept = {_choose(instance.accept_mode, 'enabled', 'disabled')}"
+    yield f"Accept = {_choose(block.accept, 'enabled', 'disabled')}"
     yield f"Preempt = {_choose(router.preempt, 'enabled', 'disabled')}"
     if router.preempt_delay:
         yield f"Preempt delay = {router.preempt_delay:g} secs"

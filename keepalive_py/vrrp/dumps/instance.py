@@ -14,8 +14,8 @@ from keepalive_py.config.blocks.vrrp.options import SCOPES
 from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.config.vrrp_consistency import accepts_packets, first_set
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.config.vrrp_consistency import first_set
+from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.protocol.settings import RouterSettings, Tracked
 
@@ -34,11 +34,6 @@ class Instance:
     @property
     def is_master(self) -> bool:
         return bool(self.status["state"] == "MASTER")
-
-    @property
-    def accept_mode(self) -> bool:
-        """Whether its master accepts packets. As in keepalived, an owner shows its ignored `no_accept`."""
-        return self.block.accept and accepts_packets(self.block, self.defs)
 
     @property
     def sends_mail(self) -> bool:
@@ -95,7 +90,11 @@ def instances(state: State) -> Iterator[Instance]:
     known = state.dump.status.instances
     for block, router in zip(state.settings.interfaces.instances, state.settings.routers, strict=True):
         if router.name in known:
-            yield Instance(block, router, known[router.name], state.config.global_defs)
+            # As in keepalived, an address owner shows its `no_accept`, although that has no effect.
+            accept = block.accept and state.config.vrrp_instances.get(router.name, block).accept
+            yield Instance(
+                replace(block, accept=accept), router, known[router.name], state.config.global_defs
+            )
 
 
 def quoted(script: Script | None) -> str:

@@ -189,3 +189,30 @@ def test_the_library_lists_both_services(tmp_path):
     services = library.load(tmp_path / "lb.conf").services
 
     assert services == {"FWM 3": [f"[{SERVER4}]:none:0"], "FWM 3 IPv6": [f"[{SERVER6}]:none:0"]}
+
+
+def test_a_service_without_servers_is_not_hidden_by_the_other_family():
+    empty = "virtual_server fwmark 3 {\n ip_family inet\n lb_algo rr\n lb_kind NAT\n}\n"
+    config = config_of(f"{empty}{IPV6}bgp_announcer {{\nvip 192.0.2.1 {{\nservice fwmark 3\n}}\n}}\n")
+
+    [vip] = vips_of(config, block_of(config)).values()
+
+    assert (vip.targets, vip.missing) == ((), ("fwmark 3",))
+    assert [vs_label(vs) for vs in config.virtual_servers] == ["FWM 3 IPv6"]
+
+
+async def test_the_events_of_a_server_stay_when_its_label_changes(rig, ask):
+    for text in (IPV6, IPV6 + IPV4):
+        rig.runtime.set_config(Path(rig.runtime.options.config_file), text)
+        await rig.runtime.life_cycle.submit(ReloadRequest()).result()
+
+        assert "latest events" in (await ask("why", SERVER6))[1]
+
+
+def test_the_library_offers_names_that_select_one_family(tmp_path):
+    (tmp_path / "lb.conf").write_text(IPV4 + IPV6)
+    configuration = library.load(tmp_path / "lb.conf")
+
+    with pytest.raises(LookupError, match="name one of FWM 3 IPv4, FWM 3 IPv6"):
+        configuration.virtual_server("FWM 3")
+    assert configuration.virtual_server("FWM 3 IPv4").id == "FWM 3"

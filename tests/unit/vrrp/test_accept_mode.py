@@ -1,5 +1,7 @@
 """The packet filter, the diagnosis and the dumps agree on whether a master accepts packets."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from keepalive_py.checkers import REGISTRY
@@ -7,7 +9,7 @@ from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp
-from keepalive_py.vrrp.dumps.instance import Instance
+from keepalive_py.vrrp.dumps.instance import instances
 from keepalive_py.vrrp.settings import build_settings
 
 
@@ -29,8 +31,9 @@ def test_all_parts_agree(lines, accepts, is_shown):
     text = f"vrrp_instance V {{;interface eth0;virtual_router_id 1;{lines};{addresses};}};".replace(";", "\n")
     config = load("/lb.conf", Documents({"/lb.conf": text}), ReadOptions(), REGISTRY).config
     settings = build_settings(config)
-    dumped = Instance(config.vrrp_instances["V"], settings.routers[0], {}, config.global_defs)
+    dump = SimpleNamespace(status=SimpleNamespace(instances={"V": {}}))
+    [dumped] = instances(SimpleNamespace(config=config, settings=settings, dump=dump))
 
     assert settings.interfaces.instances[0].accept is accepts
     assert list(map(str, dropped_by_vrrp(config))) == ([] if accepts else ["192.0.2.1", "192.0.2.2"])
-    assert dumped.accept_mode is is_shown
+    assert dumped.block.accept is is_shown
