@@ -50,10 +50,15 @@ def virtual_server(service):
 
 
 class _Answer(asyncio.Protocol):
+    """Leaves it to the client to close, so that no server has a socket in TIME_WAIT.
+
+    With FULLNAT, such a socket can reject a new client that has the same port. The client's repeated SYN then
+    goes to the next server, and a series of clients can miss a server that is in service.
+    """
+
     def connection_made(self, transport):
         server, source = (transport.get_extra_info(name)[0] for name in ("sockname", "peername"))
         transport.write(f"{server} {source}".encode())
-        transport.close()
 
 
 class Site:
