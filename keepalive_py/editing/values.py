@@ -33,7 +33,7 @@ from keepalive_py.config.schema.value_types import (
     words_of,
 )
 from keepalive_py.config.secret import HIDDEN
-from keepalive_py.config.tools.plain_values import inner_kind, words_meant
+from keepalive_py.config.tools.plain_values import WholePercent, inner_kind, words_meant
 from keepalive_py.editing.errors import EditError
 
 __all__ = [
@@ -91,6 +91,8 @@ def words_in(keyword: Keyword, value: object) -> list[str]:
         if value and not isinstance(inner_kind(keyword.kind), Switch):
             return []  # the keyword alone means "on"
         return [Switch().write(value)]
+    if isinstance(value, WholePercent):
+        return [f"{value}%"]
     words = [value] if isinstance(value, Word) else value
     if not isinstance(words, list | tuple) or not all(isinstance(word, Word) for word in words):
         raise TypeError(

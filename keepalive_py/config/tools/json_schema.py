@@ -26,7 +26,7 @@ from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import ServiceHead
 from keepalive_py.config.blocks.vrrp.instance import OldChecksum, VrrpInstance
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
-from keepalive_py.config.keywords.guards import Failures
+from keepalive_py.config.keywords.guards import Failures, Percentage
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.schema.declarations import Keyword, Kind, keywords_of
 from keepalive_py.config.schema.registry import Grammar, Language
@@ -41,7 +41,7 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Switch,
 )
-from keepalive_py.config.tools.plain_values import plain_entry, plain_value
+from keepalive_py.config.tools.plain_values import WholePercent, plain_entry, plain_value
 
 __all__ = ["as_plain", "own_settings", "schema"]
 
@@ -198,7 +198,8 @@ def own_settings(block: Any) -> Json:
     for keyword in keywords_of(type(block)):
         value = getattr(block, keyword.into, None)
         if isinstance(values.get(keyword.name), str) and type(value) is int:
-            values[keyword.name] = values[keyword.name] if isinstance(keyword.kind, Choice) else value
+            number = WholePercent(value) if isinstance(keyword.kind, Percentage) else value
+            values[keyword.name] = values[keyword.name] if isinstance(keyword.kind, Choice) else number
     return values
 
 

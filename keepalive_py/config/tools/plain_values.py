@@ -23,12 +23,16 @@ from keepalive_py.config.schema.declarations import BadValue, Kind
 from keepalive_py.config.schema.value_types import RegexLine, ScriptLine
 from keepalive_py.config.secret import HIDDEN
 
-__all__ = ["inner_kind", "line_of", "plain_entry", "plain_value", "words_meant"]
+__all__ = ["WholePercent", "inner_kind", "line_of", "plain_entry", "plain_value", "words_meant"]
 
 WORD: Final = re.compile(r'"([^"]*)"|([^\s"]+)', re.ASCII)
 NOWHERE: Final = Span(Origin(""), 1)
 
 Plain = str | tuple[str, ...]
+
+
+class WholePercent(int):
+    """A share as `settings` has it. The editor writes it with `%`, because a bare 1 means 100%."""
 
 
 def inner_kind(kind: Kind) -> Kind:

@@ -401,3 +401,12 @@ def test_the_addresses_that_the_library_has_read_can_be_removed():
     addresses = list(load(MAIN).vrrp_instance("web").addresses)
     saved("add", ADDRESSES, "192.0.2.12")
     assert "192.0.2.11" not in saved("unset", ADDRESSES, addresses)
+
+
+@pytest.mark.parametrize("percent", [1, 50, 100])
+def test_a_share_keeps_its_meaning_when_it_is_written_back(percent):
+    MAIN.write_text(SERVICE.replace("lb_algo", f"depool_threshold {percent}%\nlb_algo"))
+    value = load(MAIN).virtual_servers[0].settings["depool_threshold"]
+    editor = Editor(MAIN, extensions_in_main=True)
+    editor.set("depool_threshold", value, service="192.0.2.10:80")
+    assert (json.dumps(value), editor.changes()) == (str(percent), [])
