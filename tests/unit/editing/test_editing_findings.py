@@ -500,7 +500,9 @@ def test_a_repeated_copy_completes_what_a_kill_between_the_files_has_left(method
     assert not getattr(Editor(MAIN), method)(name, **options)
 
 
-def test_a_cancelled_job_writes_all_files(monkeypatch):
+def test_a_cancelled_job_writes_all_files(monkeypatch, request):
+    inherited = signal.signal(signal.SIGINT, signal.default_int_handler)  # a job in the background ignores it
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, inherited))
     SIDE.write_text(SIDE_TEXT % (REDIS % 1))
     write = storage.write_atomic
 
