@@ -100,7 +100,9 @@ def test_a_drained_server_keeps_its_connections_and_gets_no_new_ones(
 
         for stream in streams:
             stream.close()
-        assert "no connections left" in ctl(daemon, "drain", first, "--wait", "60s")
+        assert "no connections left" in ctl(
+            daemon, "drain", first, "--wait", "60s", "--reason", "a new kernel"
+        )
         ctl(daemon, "undrain", first)
         client.wait_servers("rs1", "rs2")
     assert client.errors() == []
