@@ -29,7 +29,7 @@ async def test_the_second_drain_is_refused_with_the_name_of_the_first(
     assert await first.ctl("cluster", "may-stop") == 0
     assert await second.ctl("drain", "--node", "--force") == 0
     assert await second.ctl("undrain", "--node") == 0
-    assert await first.ctl("drain", "--node") == 0
+    assert await first.ctl("drain", "--node", "--reason", "new kernel") == 0
     assert await first.ctl("undrain", "--node") == 0
     await until(lambda: second.membership.status()["maintenance"] is None)
     etcd.stop()
