@@ -34,6 +34,7 @@ from keepalive_py.announcer.routing.client import (
     RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
+    RoutingDaemonTimeout,
     Session,
 )
 from keepalive_py.announcer.wrong_exports import OWN_FILE_REMEDY, WrongExports
@@ -79,6 +80,7 @@ class RoutingMonitor:
         self._wrong_exports = WrongExports(block, self.own_sessions, reporter, clock)
         self._poll_now = asyncio.Event()
         self._is_readable = False  # the routing daemon has answered the last poll
+        self._is_slow = False  # it runs, but has not answered the last poll in time
         # When the last finished poll began. `export_of` trusts only a poll that began after the withdrawal.
         self._last_poll_began = -math.inf
         # The exported routes other than host routes, by session. Such a route may cover a virtual address.
@@ -184,6 +186,7 @@ class RoutingMonitor:
             sessions, exports = await self._read(client)
             self._update(sessions, exports)
             self._is_readable = True
+            self._is_slow = False
             self._last_poll_began = began
             if self.exports:  # a routing daemon that is starting may not have read its file yet
                 await self.read_settings()
@@ -191,6 +194,7 @@ class RoutingMonitor:
             log.end_failure("the routing monitor")
         except RoutingDaemonError as error:
             self._is_readable = False
+            self._is_slow = isinstance(error, RoutingDaemonTimeout)
             self._last_poll_began = began
             self._forget_sessions()
             self._report_unreadable(error)
@@ -201,6 +205,9 @@ class RoutingMonitor:
         text = f"Cannot read the routing daemon: {error}; VIPs unchanged, retrying"
         what = "the routing daemon does not answer, so the addresses may not be announced"
         remedy = "start it, or correct `routing_daemon`"
+        if self._is_slow:
+            what = "the routing daemon answers too slowly, so its sessions and routes are unknown"
+            remedy = "give it more processor time, as with `Nice=-10`; if it hangs, restart it"
         problem = Problem("routing_daemon_silent", what, self.name, str(error), remedy)
         self._reporter.condition.report(problem, text)
 
@@ -297,7 +304,17 @@ class RoutingMonitor:
         return not self._block.peers and not any(other.established for other in self.sessions.values())
 
     def _forget_sessions(self) -> None:
-        """Treat all sessions as not established while the routing daemon does not answer."""
+        """Mark the sessions as unknown while the routing daemon does not answer.
+
+        One that cannot be reached has probably ended, so its sessions count as not established. Those of a
+        slow one count as they did, because its silence says nothing about them.
+        """
+        if self._is_slow:
+            self.sessions = {
+                name: replace(session, state="unknown", bfd="") for name, session in self.sessions.items()
+            }
+            self.exports = {}
+            return
         sessions = [
             replace(session, established=False, state="unknown", bfd="") for session in self.sessions.values()
         ]
@@ -317,6 +334,7 @@ class RoutingMonitor:
                 for name, session in self.sessions.items()
             },
             "knows_exports": self._is_readable,
+            "is_routing_daemon_slow": self._is_slow,
             # A last resort is a lowered route, which gets traffic only if no node has a better one.
             "has_last_resort": self.settings.lowers_preference,
             "export_mismatches": sorted(map(str, self._wrong_exports.mismatches.reported)),

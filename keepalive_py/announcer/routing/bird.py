@@ -22,6 +22,7 @@ from keepalive_py.announcer.routing.client import (
     RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
+    RoutingDaemonTimeout,
     Session,
     address_or_none,
     numbers_in,
@@ -77,7 +78,9 @@ class Client(RoutingDaemonClient):
         try:
             return await asyncio.wait_for(self._query(commands), REPLY_TIMEOUT)
         except TimeoutError:
-            reason = f"no answer within {REPLY_TIMEOUT:g} s"
+            raise RoutingDaemonTimeout(
+                f"BIRD at {self.socket}: no answer within {REPLY_TIMEOUT:g} s"
+            ) from None
         except (OSError, EOFError, ValueError) as error:
             reason = str(getattr(error, "strerror", None) or error)
         raise RoutingDaemonError(f"BIRD at {self.socket}: {reason}")

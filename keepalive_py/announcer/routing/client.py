@@ -38,6 +38,10 @@ class RoutingDaemonError(KeepaliveError):
     """The routing daemon does not answer, or its answer cannot be parsed."""
 
 
+class RoutingDaemonTimeout(RoutingDaemonError):
+    """The routing daemon runs, but has not answered in time. Its sessions may well work."""
+
+
 @dataclass(frozen=True, slots=True)
 class Session:
     """A BGP session. `name` and `state` are the routing daemon's own words."""
@@ -149,7 +153,7 @@ async def run(argv: Sequence[str]) -> str:
     try:
         result = await subprocesses.run(argv, REPLY_TIMEOUT)
     except TimeoutError:  # a subclass of OSError
-        raise RoutingDaemonError(f"{argv[0]} does not answer within {REPLY_TIMEOUT:g} s") from None
+        raise RoutingDaemonTimeout(f"{argv[0]} does not answer within {REPLY_TIMEOUT:g} s") from None
     except OSError as error:
         raise RoutingDaemonError(f"{argv[0]}: {error.strerror}") from None
     if result.status:

@@ -27,6 +27,7 @@ from keepalive_py.announcer.routing.client import (
     Route,
     RoutingDaemonClient,
     RoutingDaemonError,
+    RoutingDaemonTimeout,
     Session,
     address_or_none,
     parse_in_thread,
@@ -81,7 +82,9 @@ class Client(RoutingDaemonClient):
             async with self._lock:
                 return await asyncio.wait_for(_query(self.pipes, command), REPLY_TIMEOUT)
         except TimeoutError:
-            reason = f"no answer within {REPLY_TIMEOUT:g} s"
+            raise RoutingDaemonTimeout(
+                f"ExaBGP at {self.pipes}: no answer within {REPLY_TIMEOUT:g} s"
+            ) from None
         except OSError as error:
             reason = "not running" if error.errno == errno.ENXIO else str(error.strerror)
         except (EOFError, ValueError) as error:

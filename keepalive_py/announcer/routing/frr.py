@@ -30,6 +30,7 @@ from keepalive_py.announcer.routing.client import (
     RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
+    RoutingDaemonTimeout,
     Session,
     address_or_none,
     last_line,
@@ -48,6 +49,7 @@ SUCCESS: Final = 0
 WARNING: Final = 1  # bgpd warns if a neighbour was removed since it was listed
 FAMILIES: Final = {"ipv4Unicast": 4, "ipv6Unicast": 6}
 ORIGIN_CODES: Final = {"i": 0, "e": 1, "?": 2}
+ORIGIN_NAMES: Final = {"IGP": 0, "EGP": 1, "incomplete": 2}
 COMMUNITY_FIELDS: Final = ("community", "largeCommunity", "extendedCommunity")
 BATCH_SIZE: Final = 500  # commands that share one timeout
 # Lines of `show running-config`. The group is the route map ("" without one), or else an address.
@@ -154,7 +156,7 @@ class Client(RoutingDaemonClient):
         try:
             return await asyncio.wait_for(_query(socket, commands), REPLY_TIMEOUT)
         except TimeoutError:
-            reason = f"no answer within {REPLY_TIMEOUT:g} s"
+            raise RoutingDaemonTimeout(f"FRR at {socket}: no answer within {REPLY_TIMEOUT:g} s") from None
         except PermissionError:
             reason = "permission denied, join the group frrvty"
         except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:
@@ -286,7 +288,8 @@ def parse_routes(reply: Any) -> dict[Route, Preference]:
         route = parse_route(prefix)
         if route is not None:
             local_preference = int(entry.get("locPrf", DEFAULT_LOCAL_PREFERENCE))
-            origin = ORIGIN_CODES.get(entry.get("bgpOriginCode"), 0)
+            # FRR 10 has only the name, and old versions have only the code.
+            origin = ORIGIN_NAMES.get(entry.get("origin"), ORIGIN_CODES.get(entry.get("bgpOriginCode"), 0))
             routes[route] = Preference(as_path, local_preference, int(entry.get("metric", 0)), origin=origin)
     return routes
 
