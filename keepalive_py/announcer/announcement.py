@@ -134,21 +134,29 @@ def local_routes_of(config: Config, vips: Mapping[Address, Vip]) -> LocalRoutes:
 
 
 def expected_local_routes(config: Config) -> LocalRoutes:
-    """Return the local routes for the routing daemon's file, which is written only once.
+    """Return the local routes for the routing daemon's file, which must have them before a service does.
 
-    While no service has local addresses, as on a new node, the routes are made from all those addresses of
-    the local address groups that lie in a `local_range`.
+    So in a family in which no service has local addresses yet, as on a new node, the routes are made from
+    all those addresses of the local address groups that lie in a `local_range`. In any other family the
+    unused groups are left out, because they may be those of the other nodes that share the file.
     """
     local = local_routes_of(config, vips={})  # `vips` affect only `users`, and no prefix
-    if local.own or not local.ranges:
-        return local
-    in_range = set()
-    for group in config.local_address_groups.values():
+    used_versions = {prefix.version for prefix in local.own}
+    unused_ranges = [prefix for prefix in local.ranges if prefix.version not in used_versions]
+    addresses = set[Address]().union(*groups_within(config, unused_ranges).values())
+    own = sorted((*local.own, *_collapsed(addresses, unused_ranges)), key=lambda prefix: prefix.version)
+    return LocalRoutes(tuple(own), local.ranges, local.users)
+
+
+def groups_within(config: Config, ranges: Collection[Network]) -> dict[str, set[Address]]:
+    """Return the addresses that the local address groups have in these ranges, by the name of the group."""
+    groups: dict[str, set[Address]] = {}
+    for name, group in config.local_address_groups.items():
         for span in group.addresses:
             for address in span.addresses():
-                if any(address in prefix for prefix in local.ranges):
-                    in_range.add(address)
-    return LocalRoutes(_collapsed(in_range, local.ranges), local.ranges)
+                if any(address in prefix for prefix in ranges):
+                    groups.setdefault(name, set()).add(address)
+    return groups
 
 
 def _contains(outer: Network, inner: Network) -> bool:

@@ -15,10 +15,10 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_address, ip_network
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import jinja2
 
@@ -42,6 +42,7 @@ DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 WITHOUT_KERNEL_ROUTES: Final = ("exabgp", "gobgp")
 
 Families = dict[int, list[Network]]  # prefixes by IP version, 4 or 6
+Neighbour = TypeVar("Neighbour", bound=Address | Network)
 
 # Templates written by users may use earlier names of the block's keywords. This adds them to the class as
 # aliases.
@@ -62,12 +63,13 @@ class Node:
 class Switch:
     """The switch whose configuration is rendered."""
 
-    peer: str  # the name of its `peer` block
+    peer: str  # the name of its `peer` block; see `peers_of` for the other IP version
     others: tuple[Address, ...] = ()  # the other nodes on it
     mates: tuple[Address, ...] = ()  # other switches, which take the traffic when it has lost all nodes
     router_id: Address | None = None
     routers: tuple[Address, ...] = ()  # they learn the virtual addresses from it
     server_networks: tuple[Network, ...] = ()  # real servers there learn the range of the local addresses
+    further_peers: tuple[str, ...] = ()  # its `peer` block of the other IP version
 
 
 def render(
@@ -84,6 +86,7 @@ def render(
         undefined=jinja2.StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
     environment.filters["bird_names"] = protocol_names
+    environment.filters["session_name"] = session_name
     environment.filters["community"] = format_community
     if daemon == "exabgp" and template is None:
         for peer in block.peers:
@@ -93,7 +96,7 @@ def render(
         for peer in filter(needs_interface, block.peers):
             if switch is None and daemon in ("bird", "frr") and interface_of(block, peer):
                 continue
-            if switch is None or switch.peer == peer.name:
+            if switch is None or peer.name in (switch.peer, *switch.further_peers):
                 raise ConfigError(
                     f"peer {peer.name} has a link-local address, which can be rendered only for a node with "
                     "bird or frr, and needs the peer's `uplink`: add that, or use another address"
@@ -163,27 +166,78 @@ def _node_values(block: BgpAnnouncer, families: Families, local: LocalRoutes) ->
 def _switch_values(
     block: BgpAnnouncer, families: Families, local: LocalRoutes, switch: Switch
 ) -> dict[str, Any]:
-    """Return the switch's view: its peers are the nodes, and it has only the IP version of its address."""
-    peer = peer_of(block, switch.peer)
-    nodes = nodes_of(peer, switch)
-    families = {
-        version: prefixes for version, prefixes in families.items() if version == peer.address.version
-    }
-    if not families:
-        raise ConfigError(f"peer {peer.name} gets no route: there is no prefix of IPv{peer.address.version}")
-    mates = [mate for mate in switch.mates if mate.version == peer.address.version]
-    check_neighbours(switch, peer, local.ranges)
+    """Return the switch's view: its peers are the nodes, and it has only the IP versions of its sessions.
+
+    Nothing in it depends on the node that renders it or on the order of the options, because a routing
+    daemon restarts a session whose name changes, and all sessions if the router ID changes.
+    """
+    peers = peers_of(block, families, switch)
+    for peer in peers.values():
+        if peer.address.version not in families:
+            raise ConfigError(
+                f"peer {peer.name} gets no route: there is no prefix of IPv{peer.address.version}"
+            )
+    check_neighbours(switch, peers, local.ranges)
+    nodes = [node for peer in peers.values() for node in nodes_of(peer, switch)]
+    first = next(iter(peers.values()))
+    chosen_id = router_id([switch.router_id, first.address, _last_32_bits(first.address)])
     return {
         "nodes": nodes,
-        "mates": mates,
-        "routers": switch.routers,
-        "server_networks": switch.server_networks,
-        "has_bfd": peer.bfd,
-        "switch_as": peer.remote_as,
-        "router_id": router_id([switch.router_id, peer.address, _last_32_bits(peer.address)]),
-        "families": families,
+        "mates": _ordered(mate for mate in switch.mates if mate.version in peers),
+        "routers": _ordered(switch.routers),
+        "server_networks": _ordered(switch.server_networks),
+        "has_bfd": any(peer.bfd for peer in peers.values()),
+        "switch_as": first.remote_as,
+        "router_id": chosen_id,
+        # The switch may have another address towards each node. So with IPv4 it chooses its ID itself.
+        "writes_router_id": switch.router_id is not None or 4 not in peers,
+        "families": {version: families[version] for version in peers},
         "peers": nodes,
     }
+
+
+def peers_of(block: BgpAnnouncer, families: Families, switch: Switch) -> dict[int, BgpPeer]:
+    """Return the node's sessions with a switch by IP version. Raise ConfigError.
+
+    Beside the named peers, that is the one of the other version on the same uplink. It is left out if
+    further nodes are given and no address has that version, because only this node would get its traffic.
+    """
+    first = peer_of(block, switch.peer)
+    peers = {first.address.version: first}
+    for peer in (peer_of(block, name) for name in switch.further_peers):
+        if peers.setdefault(peer.address.version, peer) is not peer or peer.remote_as != first.remote_as:
+            raise ConfigError(
+                f"the peers {first.name} and {peer.name} are not one switch, which has one AS and one peer "
+                "for each IP version: render each switch by itself"
+            )
+    given: list[Address | Network] = [*switch.others, *switch.mates, *switch.routers, *switch.server_networks]
+    for peer in companions_of(block, families, first):
+        if not switch.others or any(each.version == peer.address.version for each in given):
+            peers.setdefault(peer.address.version, peer)
+    return dict(sorted(peers.items()))
+
+
+def companions_of(block: BgpAnnouncer, families: Families, first: BgpPeer) -> list[BgpPeer]:
+    """Return the peers of the other IP version on the uplink of `first`, if a switch can be rendered for
+    them."""
+    return [
+        peer
+        for peer in block.peers
+        if first.uplink
+        and (peer.uplink, peer.remote_as) == (first.uplink, first.remote_as)
+        and peer.address.version in families.keys() - {first.address.version}
+        and peer.local is not None
+        and not needs_interface(peer)
+    ]
+
+
+def session_name(neighbour: Address | Network, role: str) -> str:
+    """Return a name such as node_10_0_1_2."""
+    return f"{role}_{re.sub(r'[.:/]', '_', str(neighbour))}"
+
+
+def _ordered(neighbours: Iterable[Neighbour]) -> list[Neighbour]:
+    return sorted(set(neighbours), key=lambda neighbour: (neighbour.version, neighbour))
 
 
 def needs_interface(peer: BgpPeer) -> bool:
@@ -208,15 +262,21 @@ def internal_peers(block: BgpAnnouncer) -> list[BgpPeer]:
     return [peer for peer in block.peers if peer.remote_as == block.local_as]
 
 
-def check_neighbours(switch: Switch, peer: BgpPeer, ranges: Sequence[Network]) -> None:
-    """Raise ConfigError if the switch would have no route to send to a router or to the real servers."""
-    version = peer.address.version
-    neighbours: list[Address | Network] = [*switch.routers, *switch.server_networks]
+def check_neighbours(switch: Switch, peers: Mapping[int, BgpPeer], ranges: Sequence[Network]) -> None:
+    """Raise ConfigError if the switch would have no route to exchange with one of its neighbours."""
+    neighbours: list[Address | Network] = [*switch.others, *switch.routers, *switch.server_networks]
     for neighbour in neighbours:
-        if neighbour.version != version:
-            raise ConfigError(f"{neighbour} is not of IPv{version}, which peer {peer.name} uses")
-    if switch.server_networks and not by_family(ranges)[version]:
-        raise ConfigError(f"--servers needs a `local_range` of IPv{version} in session_replication")
+        if neighbour.version not in peers:
+            ((version, peer),) = peers.items()
+            raise ConfigError(
+                f"{neighbour} is not of IPv{version}, which peer {peer.name} uses: "
+                f"name the switch's peer of IPv{neighbour.version} with a second --switch"
+            )
+    for network in switch.server_networks:
+        if not by_family(ranges)[network.version]:
+            raise ConfigError(
+                f"--servers needs a `local_range` of IPv{network.version} in session_replication"
+            )
 
 
 def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Address], RouteAttributes]]:
@@ -311,10 +371,10 @@ def peer_of(block: BgpAnnouncer, name: str) -> BgpPeer:
 def nodes_of(peer: BgpPeer, switch: Switch) -> Sequence[Node]:
     if peer.local is None:
         raise ConfigError(f"peer {peer.name} needs a `local` address, which is the neighbour of the switch")
-    addresses = (peer.local, *switch.others)
+    addresses = [peer.local, *(node for node in switch.others if node.version == peer.address.version)]
     return [
-        Node(f"node{number}", address, peer.remote_as, peer.bfd)
-        for number, address in enumerate(addresses, 1)
+        Node(session_name(address, "node"), address, peer.remote_as, peer.bfd)
+        for address in _ordered(addresses)
     ]
 
 

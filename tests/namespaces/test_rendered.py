@@ -75,6 +75,13 @@ CHECKS = {
 SWITCHES = {
     "tor1": Switch("tor1", (ip_address("10.0.2.2"),), (ip_address("10.0.9.2"),)),
     "tor2": Switch("tor2", (ip_address("2001:db8::6"),), (ip_address("2001:db8:9::2"),)),
+    "both": Switch(
+        "tor1",
+        others=(ip_address("10.0.2.2"), ip_address("2001:db8:1111:2222:3333:4444:5555:6666")),
+        mates=(ip_address("10.0.9.2"), ip_address("2001:db8:9::2")),
+        routers=(ip_address("10.0.8.2"), ip_address("2001:db8:8::2")),
+        further_peers=("tor2",),
+    ),
 }
 
 

@@ -196,6 +196,24 @@ def test_each_direction_leaves_a_silent_link(kind, version, switch_as):
         net.expect(net.host[SERVER], {net.range: {"eth2"}})
 
 
+def test_retiring_the_node_that_has_rendered_a_switch_keeps_the_session_of_another():
+    with Network(4) as net:
+        first = Switch("switch1", others=(ip_address(net.address(1, 2, 2)),))
+        net.start("bird", net.switch[1], rendered(net.config(1, ""), "bird", first))
+        for n in (1, 2):
+            net.start("bird", net.host[n], rendered(net.config(n, ""), "bird"))
+        equal(
+            lambda: net.routes(net.switch[1]).get(net.vip), {"eth1", "eth2"}, within=TIMEOUT, what="sessions"
+        )
+        sockets = ["ss", "-Htn", "state", "established", "dst", net.address(1, 2, 2)]
+        ports = net.switch[1].output(sockets).split()[2:]
+        _, switch = net.routers[net.switch[1]]
+        switch.config.write_text(rendered(net.config(2, ""), "bird", Switch("switch1")))
+        switch.query("configure")
+        equal(lambda: net.routes(net.switch[1]).get(net.vip), {"eth2"}, within=TIMEOUT, what="one session")
+        assert net.switch[1].output(sockets).split()[2:] == ports != []
+
+
 @pytest.mark.parametrize("kind", PROCESSES)
 def test_only_a_node_with_the_keyword_takes_the_static_default_route_of_a_switch(kind):
     with Network(4) as net:

@@ -7,9 +7,18 @@ import sys
 from collections.abc import Iterator
 from ipaddress import ip_network
 
-from keepalive_py.announcer.announcement import expected_local_routes
+from keepalive_py.announcer.announcement import expected_local_routes, groups_within, local_routes_of
 from keepalive_py.announcer.component import block_of
-from keepalive_py.announcer.render import Switch, internal_peers, is_direct, render
+from keepalive_py.announcer.render import (
+    Switch,
+    companions_of,
+    families_of,
+    internal_peers,
+    is_direct,
+    nodes_of,
+    peers_of,
+    render,
+)
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.cli.output import print_diagnostics, write_document
@@ -34,6 +43,24 @@ NOT_DIRECT = (
     "note: this switch is in the node's AS and uses single-hop BFD; a node with BIRD does so only if "
     "an uplink has `neighbour {address}`, so add that line and render the node's file again"
 )
+GROUP_LEFT_OUT = (
+    "note: no service uses the local_address_group {names}, so this file has no route for it; before this "
+    "node gets such a service, render with -f from a copy of the configuration that has the service"
+)
+SEVERAL_GROUPS = (
+    "note: no service has local addresses of IPv{version} yet, so this file has routes for all of the groups "
+    "{names}; if this node will not use all, render with -f from a copy of the configuration that has its "
+    "services"
+)
+VERSION_LEFT_OUT = (
+    "note: this file lacks the sessions of IPv{version}, as with peer {name}; for those, give each node's "
+    "address of IPv{version} with --node too"
+)
+NODE_LEFT_OUT = "note: --node gives fewer addresses of one IP version than of the other"
+DERIVED_ID = (
+    "note: the router id comes from the switch's address towards this node; set --router-id, so that it "
+    "differs between the switches, and is the same whichever node renders the file"
+)
 HOST_ROUTE = (
     "note: FRR cannot withdraw the local address {address} while it is on an interface; "
     "choose local addresses in whole pairs that begin with an even number"
@@ -46,8 +73,10 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "-f", "--file", default=DEFAULT_CONFIG, help=f"configuration file (default {DEFAULT_CONFIG})"
     )
     parser.add_argument(
-        "--switch", metavar="PEER", help="create the configuration of the switch with the name of this peer"
-    )
+        "--switch", action="append", default=[], metavar="PEER",
+        help="create the configuration of the switch of this peer, also for the other IP version if the "
+        "uplink has a peer of that; without uplinks, name both peers",
+    )  # fmt: skip
     parser.add_argument(
         "--node",
         action="append",
@@ -69,7 +98,10 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help="with --switch: let the real servers in this network learn the local_range by BGP",
     )  # fmt: skip
     parser.add_argument(
-        "--router-id", type=parse_address, metavar="ADDRESS", help="with --switch: set its router id"
+        "--router-id",
+        type=parse_address,
+        metavar="ADDRESS",
+        help="with --switch: set its router id, which it otherwise chooses among its IPv4 addresses",
     )
     parser.add_argument(
         "--template", dest="routing_template", metavar="FILE", help="use this Jinja2 template"
@@ -100,12 +132,13 @@ def run(args: argparse.Namespace) -> int:
     switch = None
     if args.switch:
         switch = Switch(
-            peer=args.switch,
+            peer=args.switch[0],
             others=tuple(args.node),
             mates=tuple(args.mate),
             router_id=args.router_id,
             routers=tuple(args.upstream),
             server_networks=tuple(args.servers),
+            further_peers=tuple(args.switch[1:]),
         )
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
     for note in notes(loaded.config, block, switch, args):
@@ -124,14 +157,44 @@ def notes(
     local_routes = expected_local_routes(config)
     if switch is not None and not switch.mates and local_routes.ranges and has_two_switches(block):
         yield NO_MATE
-    for peer in internal_peers(block):
-        if peer.name == args.switch and peer.bfd and not is_direct(block, peer):
-            yield NOT_DIRECT.format(address=peer.address)
+    yield from group_notes(config) if switch is None else switch_notes(config, block, switch)
     if switch is None and args.daemon == "frr":
         for address in configured_addresses(config):  # the local addresses that are put on an interface
             is_host_route = ip_network(address) in local_routes.own  # announced alone, as /32 or /128
             if is_host_route:
                 yield HOST_ROUTE.format(address=address)
+
+
+def group_notes(config: Config) -> Iterator[str]:
+    """Yield a note for the unused local address groups that the file lacks, or that may be other nodes'."""
+    used = local_routes_of(config, vips={})
+    for version in (4, 6):
+        groups = groups_within(config, [prefix for prefix in used.ranges if prefix.version == version])
+        own = [prefix for prefix in used.own if prefix.version == version]
+        unused = sorted(
+            name
+            for name, addresses in groups.items()
+            if not all(any(address in prefix for prefix in own) for address in addresses)
+        )
+        if own and unused:
+            yield GROUP_LEFT_OUT.format(names=" or ".join(unused))
+        elif len(unused) > 1:
+            yield SEVERAL_GROUPS.format(version=version, names=", ".join(unused))
+
+
+def switch_notes(config: Config, block: BgpAnnouncer, switch: Switch) -> Iterator[str]:
+    families = families_of(config, block)
+    peers = peers_of(block, families, switch)
+    for peer in peers.values():
+        if peer in internal_peers(block) and peer.bfd and not is_direct(block, peer):
+            yield NOT_DIRECT.format(address=peer.address)
+        for companion in companions_of(block, families, peer):
+            if companion.address.version not in peers:
+                yield VERSION_LEFT_OUT.format(version=companion.address.version, name=companion.name)
+    if len({len(nodes_of(peer, switch)) for peer in peers.values()}) > 1:
+        yield NODE_LEFT_OUT
+    if 4 not in peers and switch.router_id is None:
+        yield DERIVED_ID
 
 
 COMMAND = Command(
