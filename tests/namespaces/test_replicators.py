@@ -163,6 +163,37 @@ def test_other_pools_are_compared_without_a_new_connection(pair, monkeypatch):
         serving.result(TIMEOUT)
 
 
+def test_a_shared_local_address_is_critical_until_either_member_gives_it_up(pair):
+    first, second = pair
+
+    def use(node, *addresses, is_exclusive=True):
+        exclusive = addresses if is_exclusive else ()
+        settings = replace(node.settings, local_addresses=addresses, exclusive_addresses=exclusive)
+        node.namespace.call(node.replicator.set_services, settings)
+
+    def expect(*members):
+        def named():
+            problems = [each for node in pair for each in node.namespace.call(conditions.current).problems()]
+            shared = [each for each in problems if each.kind == "local_addresses_shared"]
+            return {(each.where, each.evidence, each.severity.value) for each in shared}
+
+        right = {(f"member {member}", "10.200.1.1", "critical") for member in members}
+        equal(named, right, within=TIMEOUT, what="the problems of both members")
+
+    other, six = socket.inet_aton("10.200.2.1"), ip_address("fd00:200::1").packed
+    for node in pair:
+        node.settings = replace(node.settings, local_addresses=(LOCAL,), exclusive_addresses=(LOCAL,))
+    connect(pair)
+    expect(FIRST, SECOND)
+    use(second, other, six)
+    expect()
+    use(second, other, LOCAL)
+    expect(FIRST, SECOND)
+    for node in pair:
+        use(node, LOCAL, is_exclusive=False)
+    expect()
+
+
 def test_services_come_and_go_without_a_new_connection(pair):
     first, second = pair
     first.add(records(10))

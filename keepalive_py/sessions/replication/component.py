@@ -18,9 +18,11 @@ import contextlib
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Mapping
+from ipaddress import ip_network
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.component import Component
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.blocks.session_replication import SessionReplication, session_replication_of
 from keepalive_py.config.keywords.forwarding import TRANSLATED
@@ -72,9 +74,36 @@ def _translated_services(config: Config) -> dict[PackedService, None]:
 
 def _local_addresses(config: Config) -> dict[Address, None]:
     """Return the local addresses of the FULLNAT services, as an ordered set."""
+    return _local_addresses_of(config.virtual_servers, config)
+
+
+def _exclusive_addresses(config: Config) -> dict[Address, None]:
+    """Return the local addresses that no other node may use, as an ordered set.
+
+    On a node with VRRP these are only those of the services that BGP announces. Any other service may get its
+    clients through a VRRP address, so that only one node of the pair uses its local addresses at a time.
+    """
+    if not config.vrrp_instances:
+        return _local_addresses(config)
+    of_vrrp = {line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses}
+    blocks = [
+        block for block in config.extensions.get("bgp_announcer", ()) if isinstance(block, BgpAnnouncer)
+    ]
+    prefixes = [prefix for block in blocks for prefix in block.prefixes]
+    prefixes += [ip_network(vip.address) for block in blocks for vip in block.vips]
+
+    def is_announced(vs: VirtualServer) -> bool:
+        endpoints = filter(None, (slot.service.key.endpoint for slot in slots(vs, config)))
+        addresses = {endpoint.address for endpoint in endpoints} - of_vrrp
+        return any(address in prefix for address in addresses for prefix in prefixes)
+
+    return _local_addresses_of(filter(is_announced, config.virtual_servers), config)
+
+
+def _local_addresses_of(virtual_servers: Iterable[VirtualServer], config: Config) -> dict[Address, None]:
     groups = {
         vs.local_address_group: config.local_address_groups[vs.local_address_group]
-        for vs in config.virtual_servers
+        for vs in virtual_servers
         if vs.local_address_group is not None and Forwarding.FNAT in _methods_of(vs)
     }
     addresses: dict[Address, None] = {}
@@ -113,6 +142,7 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
     unfilled = config.filled_from or config
     services = _translated_services(unfilled) | _translated_services(config)
     local = _local_addresses(unfilled) | _local_addresses(config)
+    exclusive = _exclusive_addresses(unfilled) | _exclusive_addresses(config)
     return Settings(
         own=str(own),
         members=tuple(sorted(members)),
@@ -127,6 +157,7 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
         pools=digest_of_pools(config),
         mark=1 << config.global_defs.mark_bit,
         proxied=_proxied_addresses(config),
+        exclusive_addresses=tuple(address.packed for address in exclusive),
     )
 
 

@@ -91,6 +91,7 @@ class Kind(enum.IntEnum):
     OVER = 11  # the struct END, and 5-tuples of connections that have ended
     HELD = 12  # connections that the sender has, to compare but not to keep
     COMPARE = 13  # empty: send all connections, because the sender may know of ends that it could not report
+    EXCLUSIVE = 25  # all local addresses of one family that no other node may use; replaces the last one
 
     # From the connecting node, if either node has a release without timestamps.
     ENDED = 3  # 5-tuples of connections that were closed, or whose ports a new one has
@@ -188,14 +189,17 @@ def decode_tuples(address_size: int, body: bytes) -> list[FiveTuple]:
     return split(body, FIVE_TUPLES[address_size].size)
 
 
-def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the messages that ask for the connections with these local addresses. A message is sent even for
-    a family without addresses, because the answer also has the UDP flows."""
+def encode_addresses(addresses: Iterable[bytes], kind: Kind = Kind.SEND_OURS) -> Iterator[bytes]:
+    """Yield a message with these local addresses for each family.
+
+    A family without addresses gets one too: the answer to SEND_OURS also has the UDP flows, and EXCLUSIVE
+    replaces earlier addresses.
+    """
     by_size: dict[int, list[bytes]] = {4: [], 16: []}
     for address in addresses:
         by_size[len(address)].append(address)
-    yield encode(Kind.SEND_OURS, 4, b"".join(by_size[4]))
-    yield encode(Kind.SEND_OURS, 16, b"".join(by_size[16]))
+    yield encode(kind, 4, b"".join(by_size[4]))
+    yield encode(kind, 16, b"".join(by_size[16]))
 
 
 def decode_addresses(address_size: int, body: bytes) -> set[bytes]:
@@ -228,6 +232,7 @@ class Settings:
     copy_after: float  # s
     pools: bytes  # digest of the services whose connections need the same real servers on all nodes
     proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
+    exclusive_addresses: tuple[bytes, ...] = ()  # the local addresses that no other node may use
     # A digest of the three TLS files, so that renewed files make the settings differ.
     certificates: bytes = b""
     # The firewall mark of the worker's heartbeat packets; see `rules`.
@@ -242,6 +247,7 @@ class Settings:
             local_ranges=new.local_ranges,
             pools=new.pools,
             proxied=new.proxied,
+            exclusive_addresses=new.exclusive_addresses,
         )
 
 

@@ -158,6 +158,8 @@ class Peer:
 
     def set_services(self, settings: Settings) -> None:
         """Ask for the connections of new local addresses, which another node may have used before."""
+        if settings.exclusive_addresses != self._settings.exclusive_addresses:
+            self.send(encode_addresses(settings.exclusive_addresses, Kind.EXCLUSIVE))
         added = tuple(sorted(set(settings.local_addresses).difference(self._settings.local_addresses)))
         self._settings = settings
         if added and self._writer is not None:
@@ -229,6 +231,7 @@ class Peer:
             self._answers_expected = len(requests)
             greeted_at = self._clock()
             writer.writelines([encode(Kind.HELLO, VERSION, self._pools), *requests])
+            writer.writelines(encode_addresses(self._settings.exclusive_addresses, Kind.EXCLUSIVE))
             self._writer = writer
             self.has_welcomed = False
             self.has_timestamps = False

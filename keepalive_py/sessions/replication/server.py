@@ -10,6 +10,7 @@ The `Reconciler` applies the requests to this node's conntrack table. The main r
     OVER         these connections have ended                        none
     FIND         to which connections do these packets belong?       FOUND
     SEND_OURS    send the connections that use my local addresses    several OURS, then OURS_COMPLETE
+    EXCLUSIVE    no other node may use these local addresses         none: see `shared_addresses`
     COMPARE      send all your connections                           none here: calls `on_compare`
     COMPARED     I have sent all of mine                             none: calls `on_compared`
 
@@ -51,6 +52,7 @@ from keepalive_py.sessions.replication.messages import (
 from keepalive_py.sessions.replication.offsets import encode_connections
 from keepalive_py.sessions.replication.peer import PING_INTERVAL, read_messages
 from keepalive_py.sessions.replication.reconciler import Reconciler
+from keepalive_py.sessions.replication.shared_addresses import SharedAddresses
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
@@ -86,6 +88,7 @@ class ReplicationServer:
         # A digest of the services that need the same real servers on all nodes.
         self._pools = settings.pools
         self._hellos: dict[asyncio.StreamWriter, _Hello] = {}  # by stream
+        self._shared_addresses: set[SharedAddresses] = set()  # one for each stream
         self._tls = tls
         self._on_compare = on_compare
         self._on_compared = on_compared
@@ -116,6 +119,8 @@ class ReplicationServer:
         member = writer.get_extra_info("peername")[0]
         dump_tasks: set[asyncio.Task[None]] = set()
         pools_differ = Condition()
+        shared_addresses = SharedAddresses(member)
+        self._shared_addresses.add(shared_addresses)
         self._writers.append(writer)
         clock = asyncio.get_running_loop().time
         answered_at = clock()
@@ -134,6 +139,9 @@ class ReplicationServer:
                         dump_tasks.add(
                             asyncio.create_task(self._send_entries_of(addresses, address_size, writer))
                         )
+                    elif kind == Kind.EXCLUSIVE:
+                        shared_addresses.receive(address_size, body)
+                        shared_addresses.compare(self._settings.local_addresses)
                     elif kind == Kind.COMPARE:
                         self._on_compare(member)
                     elif kind == Kind.COMPARED:
@@ -157,6 +165,8 @@ class ReplicationServer:
             )
         finally:
             pools_differ.forget()  # unlike `clear`, this does not log that the problem has ended
+            shared_addresses.forget()
+            self._shared_addresses.remove(shared_addresses)
             self._hellos.pop(writer, None)
             self._writers.remove(writer)
             writer.transport.abort()
@@ -179,6 +189,8 @@ class ReplicationServer:
 
     def set_services(self, settings: Settings) -> None:
         self._settings = settings
+        for shared_addresses in self._shared_addresses:
+            shared_addresses.compare(settings.local_addresses)
 
     def set_pools(self, digest: bytes) -> None:
         if digest != self._pools:

@@ -1,0 +1,51 @@
+"""Notice that another member uses local addresses of this node.
+
+The answers of real servers then reach either node, and a part of the new connections of both fails. Nothing
+is withdrawn: both nodes see the same, and neither can know which of them has the wrong file.
+
+Each member sends its *exclusive* local addresses (`Kind.EXCLUSIVE`). The nodes of a VRRP pair may share
+theirs, because only the master uses them, so these are not sent. Releases up to 0.8 send none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import ip_address
+from typing import Final
+
+from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.replication.messages import decode_addresses
+from keepalive_py.system.conditions import Condition
+
+REMEDY: Final = (
+    "give one of the two nodes a local_address_group with addresses of its own, load the changed local "
+    "routes into its routing daemon (keepalive-ctl render), and reload it; a drain is not enough"
+)
+
+
+class SharedAddresses:
+    """Compares the exclusive local addresses of one member with ours, and reports those in common."""
+
+    def __init__(self, member: str) -> None:
+        self._member = member
+        self._theirs: dict[int, set[bytes]] = {}  # by the size of an address
+        self._condition = Condition()
+
+    def receive(self, address_size: int, body: bytes) -> None:
+        """Take the member's addresses of one family. Raises ValueError."""
+        self._theirs[address_size] = decode_addresses(address_size, body)
+
+    def compare(self, ours: Iterable[bytes]) -> None:
+        shared = [address for address in ours if address in self._theirs.get(len(address), ())]
+        if not shared:
+            self._condition.clear()
+            return
+        what = "uses local addresses of this node, so answers of real servers reach the wrong node"
+        evidence = str(ip_address(shared[0])) + (f" and {len(shared) - 1} more" if shared[1:] else "")
+        where = f"member {self._member}"
+        self._condition.set(
+            [Problem("local_addresses_shared", what, where, evidence, REMEDY, Severity.CRITICAL)]
+        )
+
+    def forget(self) -> None:
+        self._condition.forget()
