@@ -126,6 +126,26 @@ groups:
           runbook: "docs/runbook.md#clients-do-not-get-through"
           description: "Run keepalive-ctl doctor. If the configuration has just changed, go back to the one before."
 
+      # A scan or a flood lowers the share at all servers alike, so another server must have a high one. The last
+      # condition ends the alert for a server that its checks have removed.
+      - record: keepalive:server_completed_share
+        expr: >-
+          sum without (result) (increase(keepalive_server_sampled_handshakes_total{result="completed"}[1m]))
+          / (sum without (result) (increase(keepalive_server_sampled_handshakes_total[1m])) >= 10)
+
+      - alert: ServerFailsClients
+        expr: >-
+          keepalive:server_completed_share < 0.1
+          and on (instance, service) keepalive:server_completed_share > 0.8
+          and on (instance, service, server)
+          keepalive_server_sampled_handshakes_total > keepalive_server_sampled_handshakes_total offset 30s
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.server }} gets clients of {{ $labels.service }} from {{ $labels.instance }}, and almost none connects"
+          runbook: "docs/runbook.md#one-server-fails-its-clients"
+          description: "Its checks pass. Drain it, and check its route back to the clients or to the local addresses."
+
       - alert: SorryServerInUse
         expr: >-
           keepalive_service_sorry_server_in_use == 1
@@ -312,6 +332,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no uplink"
           runbook: "docs/problems.md#uplink_not_up"
+
+      - alert: StaticRouteOverFailedUplink
+        expr: >-
+          group by (instance) (keepalive_problem{kind="default_route_not_learned", severity="warning"} > 0)
+          and on (instance) (
+            keepalive_uplink_up == 0 or (keepalive_bgp_session_established == 0 unless keepalive_bgp_session_needed == 0))
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has lost an uplink, and its default route may still send replies there"
+          runbook: "docs/problems.md#default_route_not_learned"
+          description: "Run keepalive-ctl status for the command that deletes that route."
 
       - alert: BgpSessionDown
         expr: keepalive_bgp_session_established == 0 unless keepalive_bgp_session_needed == 0

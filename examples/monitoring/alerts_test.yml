@@ -526,3 +526,85 @@ tests:
       - {eval_time: 6m30s, alertname: NoHandshakeCompletes}
       - {eval_time: 7m, alertname: NoHandshakeCompletes}
       - {eval_time: 10m, alertname: NoHandshakeCompletes}
+
+  - name: a server that fails its clients pages after two minutes, also if most servers do
+    interval: 15s
+    input_series:
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="nftables", server="good", result="completed"}', values: "0+9x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="nftables", server="good", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="nftables", server="good", result="unfinished"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="nftables", server="bad", result="completed"}', values: "0+9x20 180x19"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="nftables", server="bad", result="unanswered"}', values: "0x20 9+9x19"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="nftables", server="bad", result="unfinished"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="good", result="completed"}', values: "0+9x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="good", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="good", result="unfinished"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="bad", result="completed"}', values: "0+9x20 180x19"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="bad", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="bad", result="unfinished"}', values: "0x20 9+9x19"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="worse", result="completed"}', values: "0+9x20 180x19"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="worse", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="ipvs", server="worse", result="unfinished"}', values: "0x20 9+9x19"}
+    alert_rule_test:
+      - {eval_time: 6m30s, alertname: ServerFailsClients}
+      - eval_time: 7m
+        alertname: ServerFailsClients
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1, service: nftables, server: bad}
+            exp_annotations:
+              summary: "bad gets clients of nftables from lb1, and almost none connects"
+              runbook: "docs/runbook.md#one-server-fails-its-clients"
+              description: "Its checks pass. Drain it, and check its route back to the clients or to the local addresses."
+          - exp_labels: {severity: page, instance: lb1, service: ipvs, server: bad}
+            exp_annotations:
+              summary: "bad gets clients of ipvs from lb1, and almost none connects"
+              runbook: "docs/runbook.md#one-server-fails-its-clients"
+              description: "Its checks pass. Drain it, and check its route back to the clients or to the local addresses."
+          - exp_labels: {severity: page, instance: lb1, service: ipvs, server: worse}
+            exp_annotations:
+              summary: "worse gets clients of ipvs from lb1, and almost none connects"
+              runbook: "docs/runbook.md#one-server-fails-its-clients"
+              description: "Its checks pass. Drain it, and check its route back to the clients or to the local addresses."
+
+  - name: a flood, a few stray SYNs, and a server that its checks remove within a minute do not page
+    interval: 15s
+    input_series:
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="flooded", server="a", result="completed"}', values: "0+1x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="flooded", server="a", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="flooded", server="a", result="unfinished"}', values: "0+900x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="flooded", server="b", result="completed"}', values: "0+200x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="flooded", server="b", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="flooded", server="b", result="unfinished"}', values: "0+900x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="quiet", server="good", result="completed"}', values: "0+9x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="quiet", server="good", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="quiet", server="good", result="unfinished"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="quiet", server="scanned", result="completed"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="quiet", server="scanned", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="quiet", server="scanned", result="unfinished"}', values: "0+2x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="removed", server="good", result="completed"}', values: "0+9x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="removed", server="good", result="unanswered"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="removed", server="good", result="unfinished"}', values: "0x40"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="removed", server="dead", result="completed"}', values: "0+9x20 180x19"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="removed", server="dead", result="unanswered"}', values: "0x20 50+50x3 200x15"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="removed", server="dead", result="unfinished"}', values: "0x40"}
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="ServerFailsClients", alertstate="firing"}[10m])
+        eval_time: 10m
+        exp_samples: []
+
+  - name: a static default route pages only once an uplink has failed
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_problem{instance="lb1", kind="default_route_not_learned", severity="warning"}', values: "1x10"}
+      - {series: 'keepalive_uplink_up{instance="lb1", uplink="left"}', values: "1x4 0x5"}
+      - {series: 'keepalive_uplink_up{instance="lb2", uplink="left"}', values: "1x4 0x5"}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: StaticRouteOverFailedUplink}
+      - eval_time: 7m
+        alertname: StaticRouteOverFailedUplink
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1}
+            exp_annotations:
+              summary: "lb1 has lost an uplink, and its default route may still send replies there"
+              runbook: "docs/problems.md#default_route_not_learned"
+              description: "Run keepalive-ctl status for the command that deletes that route."

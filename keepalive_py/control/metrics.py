@@ -96,6 +96,7 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "server_ejected": (GAUGE, "Whether observe_clients has taken the real server out."),
     "server_handshakes_begun_total": (COUNTER, "SYNs of clients that were sent to the real server."),
     "server_handshakes_completed_total": (COUNTER, "Handshakes of clients that the real server completed."),
+    "server_sampled_handshakes_total": (COUNTER, "Sampled handshakes of clients with the server, by result."),
     "server_override": (GAUGE, "1 for a real server with an override; the label has its action."),
     "server_active_connections": (GAUGE, "Established connections."),
     "server_inactive_connections": (GAUGE, "Connections in any other state."),
@@ -292,6 +293,12 @@ def handshake_metrics(out: Exposition, service: str, results: Mapping[str, int])
         out.add("sampled_handshakes_total", count, labelled(service=service, result=result))
 
 
+def server_handshake_metrics(out: Exposition, service: str, server: str, results: Mapping[str, int]) -> None:
+    labels = labelled(service=service, server=server)
+    for result, count in results.items():
+        out.add("server_sampled_handshakes_total", count, f"{labels},{labelled(result=result)}")
+
+
 def client_metrics(out: Exposition, refused_packets: Json, sampled_handshakes: Json) -> None:
     """Add the refused packets and the sampled handshakes. Both mappings are by service."""
     for service, packets in refused_packets.items():
@@ -350,7 +357,8 @@ def announcer_metrics(out: Exposition, announcer: Json) -> None:
     for name, session in announcer.get("sessions", {}).items():
         established = session["state"].lower() == "established"
         labels = labelled(session=name, neighbour=session["neighbour"])
-        out.add("bgp_session_established", established, labels)
+        if not announcer.get("is_routing_daemon_slow"):  # otherwise the state is unknown
+            out.add("bgp_session_established", established, labels)
         out.add("bgp_session_needed", session.get("is_needed", True), labels)
     out.add("bgp_export_mismatches", len(announcer.get("export_mismatches", ())))
 

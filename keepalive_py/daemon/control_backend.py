@@ -37,6 +37,7 @@ from keepalive_py.control.metrics import (
     config_metrics,
     daemon_metrics,
     handshake_metrics,
+    server_handshake_metrics,
     service_metrics,
 )
 from keepalive_py.daemon.options import Options
@@ -249,6 +250,10 @@ class ControlBackend:
         for key in self._components.get(Diagnosis).services_without_handshakes():
             handshake_metrics(out, str(key), NO_HANDSHAKES)
             await time_slice.checkpoint()
+        if servers:
+            for service, server, results in self._components.get(Diagnosis).handshakes_by_server():
+                server_handshake_metrics(out, service, server, results)
+                await time_slice.checkpoint()
         return await self.add_services(out, context, self._balancer.services, servers=servers)
 
     async def metrics_context(self, *, servers: bool) -> SnapshotContext:

@@ -22,7 +22,7 @@ from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.errors import out_of_scope
 from keepalive_py.control.http.json_rows import encode_rows
-from keepalive_py.control.metrics import Exposition, client_metrics, problem_metrics
+from keepalive_py.control.metrics import Exposition, client_metrics, problem_metrics, server_handshake_metrics
 from keepalive_py.daemon.control_backend import ROWS, ControlBackend, count_servers
 from keepalive_py.daemon.overrides.requests import target_of
 from keepalive_py.daemon.status.context import SnapshotContext
@@ -33,6 +33,7 @@ from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.node.component import Node
 from keepalive_py.plan.selection import Selector
+from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["TeamBackend"]
 
@@ -130,6 +131,12 @@ class TeamBackend:
             self._team_items(self._components.get(AccessLists).status()),
             self._team_items({**handshakes, **diagnosis.status()}),
         )
+        if servers:
+            time_slice = TimeSlice()
+            for service, server, results in diagnosis.handshakes_by_server():
+                if self._belongs_to_team(service):
+                    server_handshake_metrics(out, service, server, results)
+                await time_slice.checkpoint()
         context = await self._backend.metrics_context(servers=servers)
         services = list(self._select().services(self._balancer.services))
         return await self._backend.add_services(out, context, services, servers=servers)

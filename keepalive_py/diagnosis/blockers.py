@@ -176,12 +176,6 @@ def forwarding_problem(service: Service, *, is_certain: bool = True) -> Problem:
     return Problem("forwarding_off", what, str(service.key), f"{name}=0", f"sysctl -w {name}=1", severity)
 
 
-def route_problem(family: Family) -> Problem:
-    version = 6 if family is Family.INET6 else 4
-    remedy = f"ip -{version} route add default via GATEWAY"
-    return Problem("no_route_to_client", NO_ROUTE, f"IPv{version}", "", remedy, Severity.CRITICAL)
-
-
 def blocker(service: Service, faults: HostFaults, cut_off: Sequence[Server]) -> str:
     """Return why no server of a service can be reached, or "". `cut_off` is the result of
     `cut_off_servers`."""

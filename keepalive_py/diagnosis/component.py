@@ -41,6 +41,12 @@ from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.blockers import HostFaults
 from keepalive_py.diagnosis.config_checks import repaired_settings
+from keepalive_py.diagnosis.default_routes import (
+    DefaultRoutes,
+    Routes,
+    should_learn,
+    unlearned_route_problems,
+)
 from keepalive_py.diagnosis.differences import DefeatedRules
 from keepalive_py.diagnosis.dpvs_watch import DpvsWatch
 from keepalive_py.diagnosis.expired_syns import ExpiredSyns
@@ -51,14 +57,21 @@ from keepalive_py.diagnosis.half_open import (
     read_sample,
     traffic_fingerprint,
 )
-from keepalive_py.diagnosis.handshake_counts import HandshakeCounter, Result
+from keepalive_py.diagnosis.handshake_counts import (
+    Handshake,
+    HandshakeCounter,
+    Result,
+    ServerResults,
+    with_owners,
+)
 from keepalive_py.diagnosis.handshakes import Handshakes, RecentClients
-from keepalive_py.diagnosis.host import local_programs, unforwarded_packets, without_default_route
+from keepalive_py.diagnosis.host import default_routes, local_programs, unforwarded_packets
 from keepalive_py.diagnosis.node_checks import NodeChecks, methods_needing_forwarding
 from keepalive_py.diagnosis.refusals import Refusals
 from keepalive_py.diagnosis.report import problems_of
 from keepalive_py.diagnosis.served import Served, is_suspicion
 from keepalive_py.diagnosis.services import ManagedAddresses, Service, services_of
+from keepalive_py.health.messages.names import endpoint_name
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.listeners import own_inodes
 from keepalive_py.kernel.timed_thread import timed_in_thread
@@ -100,7 +113,7 @@ NO_FAULT: Final = HostFaults()
 
 class _ForwardingFaults(NamedTuple):
     drop_counts: dict[Family, int]  # the kernel's dropped packets, for each family whose forwarding is off
-    lacking_default_route: frozenset[Family]  # empty without `require_default_route`
+    routes: Routes  # empty without `require_default_route` and `learn_default_route`
 
 
 class _CutOffService(NamedTuple):
@@ -146,6 +159,7 @@ class Diagnosis(Component):
         self._evaluated_config: Config | None = None  # at the last evaluation; `configure` clears it
         # The kernel's counts of unforwarded packets at the time when forwarding was first found off.
         self._initial_drops: dict[Family, int] = {}
+        self._default_routes = DefaultRoutes()
 
         # Created by `_start_monitors`, and updated by "DPVS". "forwarding" reads its outage.
         self._dpvs: DpvsWatch | None = None
@@ -159,6 +173,7 @@ class Diagnosis(Component):
         self._expired_syns = ExpiredSyns()  # unanswered SYNs that the kernel no longer lists
         self._handshake_counter = HandshakeCounter()
         self._handshake_results: dict[ServiceKey, Counter[Result]] = {}
+        self._server_results = ServerResults()
         self._refusing_servers = Refusals(self._dataplane.name)  # those that reset their clients' SYNs
         # The services that this node has used as a client while forwarding was off. "forwarding" reads them.
         self._used_locally = frozenset[ServiceKey]()
@@ -250,6 +265,11 @@ class Diagnosis(Component):
             for key, counts in self._handshake_results.items()
         }
 
+    def handshakes_by_server(self) -> Iterator[tuple[str, str, dict[str, int]]]:
+        """Yield the service, name and sampled results of each real server that has had a handshake."""
+        for (key, server), counts in list(self._server_results.totals.items()):
+            yield str(key), endpoint_name(server, "tcp"), {result.value: counts[result] for result in Result}
+
     def services_without_handshakes(self) -> list[ServiceKey]:
         """Return the services whose handshakes are sampled, and that are not in the status yet."""
         if self._dataplane.name not in KERNEL_DATAPLANES:
@@ -323,7 +343,8 @@ class Diagnosis(Component):
             (problems, fitness), _ = await self._in_thread(
                 lambda: _find_blockers(config, marks, faults, self._dataplane.name)
             )
-        problems += map(blockers.route_problem, faults.lacking_default_route)
+        for family in faults.lacking_default_route:
+            problems.append(self._default_routes.missing_problem(config, family))
         if self._fallback_reason:
             problems.append(_no_dataplane_problem(self._fallback_reason))
         is_forwarding_back = before is not None and before.forwarding_off - faults.forwarding_off
@@ -337,9 +358,12 @@ class Diagnosis(Component):
 
     async def _read_faults(self) -> HostFaults:
         drop_counts: dict[Family, int] = {}
-        lacking_default_route = frozenset[Family]()
+        routes: Routes = {}
         if self._translated_families:
-            (drop_counts, lacking_default_route), _ = await self._in_thread(self._read_forwarding)
+            (drop_counts, routes), _ = await self._in_thread(self._read_forwarding)
+        self._set_problems("default routes", list(unlearned_route_problems(self._config, routes)))
+        required_routes = routes if self._config.global_defs.require_default_route else {}
+        lacking_default_route = self._default_routes.update(self._config, required_routes, time.monotonic())
         forwarding_off = frozenset(drop_counts)
         self._initial_drops = {
             family: self._initial_drops.get(family, drop_counts[family]) for family in forwarding_off
@@ -366,8 +390,10 @@ class Diagnosis(Component):
         drop_counts = {
             family: unforwarded_packets(family) for family in families if is_forwarding_off(family)
         }
-        needs_route = self._config.global_defs.require_default_route
-        return _ForwardingFaults(drop_counts, without_default_route(families) if needs_route else frozenset())
+        config = self._config
+        if not config.global_defs.require_default_route:
+            families = {family for family in families if should_learn(config, family)}
+        return _ForwardingFaults(drop_counts, default_routes(families) if families else {})
 
     async def _watch_dpvs(self) -> float:
         assert self._dpvs is not None
@@ -406,13 +432,14 @@ class Diagnosis(Component):
         table = dict(self._writer.mirror.entries)
         owned = frozenset(self._writer.mirror.owned)
 
-        def sample() -> tuple[Owners, Counter[tuple[ServiceKey, Result]]]:
+        def sample() -> tuple[Owners, list[Handshake]]:
             owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
             self._expired_syns.keep_only(lambda session: _gets_clients(table, owners.members(session)))
-            return owners, self._sample_connections(owners)
+            return owners, with_owners(self._sample_connections(), owners)
 
         (owners, results), cost = await self._in_thread(sample)
         self._count_handshakes(results, owned)
+        self._server_results.add(results, table, time.monotonic())
         await self._watch_resets(table, owned)
         problems = _half_open_problems(self._half_open.stuck, owners)
         self._set_problems("connections", merged((*problems, *self._refusing_servers.problems())))
@@ -435,26 +462,22 @@ class Diagnosis(Component):
             self._refusing_servers.compare(await estimate_counters(self._dataplane), time.monotonic())
             self._counters_pace.after(time.process_time() - began)
 
-    def _count_handshakes(
-        self, results: Counter[tuple[ServiceKey, Result]], owned: frozenset[ServiceKey]
-    ) -> None:
+    def _count_handshakes(self, handshakes: Iterable[Handshake], owned: frozenset[ServiceKey]) -> None:
         totals = {key: counts for key, counts in self._handshake_results.items() if key in owned}
-        for (key, result), count in results.items():
-            totals.setdefault(key, Counter())[result] += count
+        for handshake in handshakes:
+            totals.setdefault(handshake.service, Counter())[handshake.result] += 1
         self._handshake_results = totals
 
-    def _sample_connections(self, owners: Owners) -> Counter[tuple[ServiceKey, Result]]:
-        """Return the handshakes that have ended since the last sample, by service."""
-        results = Counter[tuple[ServiceKey, Result]]()
+    def _sample_connections(self) -> list[tuple[Session, Result]]:
+        """Return the handshakes that have ended since the last sample."""
+        results: list[tuple[Session, Result]] = []
         fingerprint = traffic_fingerprint(self._dataplane.name)  # changes with each packet; "" without IPVS
         may_have_new_traffic = not fingerprint or fingerprint != self._sampled_fingerprint
         if may_have_new_traffic or self._half_open.has_half_open:
             sample = self._expired_syns.add_to(read_sample(self._dataplane.name), time.monotonic())
             self._half_open.update(sample)
             self._clients.update(sample, time.monotonic())
-            for session, result in self._handshake_counter.update(sample, time.monotonic()):
-                if keys := owners.find(session):
-                    results[keys[0], result] += 1
+            results = self._handshake_counter.update(sample, time.monotonic())
             if self._served is not None:
                 self._served.update(sample, time.monotonic())
             if sample and self._faults is not None and self._faults.forwarding_off:

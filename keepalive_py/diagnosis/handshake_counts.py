@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Sequence
-from typing import Final
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
 
 from keepalive_py.diagnosis.half_open import HALF_OPEN, SAMPLE_SIZE, UNPROVEN, connection_of
+from keepalive_py.plan.table import Service, ServiceKey, Table
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Member, Owners
 
-__all__ = ["HandshakeCounter", "Result"]
+__all__ = ["Handshake", "HandshakeCounter", "Result", "ServerResults", "with_owners"]
 
 STUCK_TIME: Final = 0.9  # s, just under the time after which a client repeats its SYN
 # A sample is the first entries of the kernel's table. If the table is larger, old connections drift in and
 # out at the end of the sample, and would look new. So only this first part is searched for new connections.
 STEADY_PART: Final = SAMPLE_SIZE * 3 // 4
+ADDRESS_SCHEDULERS: Final = ("sh", "mh", "dh", "lblc", "lblcr")  # they choose the server by an address
+PERIOD: Final = 60.0  # s after which `ServerResults` counts a client again, and forgets removed servers
 
 
 class Result(enum.Enum):
@@ -64,3 +69,61 @@ class HandshakeCounter:
                 results.append((session, Result.UNFINISHED))
         self._waiting_since = waiting_since
         return results
+
+
+class Handshake(NamedTuple):
+    """A handshake that has ended. `server` is None if its real server is no longer in the table."""
+
+    service: ServiceKey
+    server: Member | None
+    client: bytes
+    result: Result
+
+
+def with_owners(results: Iterable[tuple[Session, Result]], owners: Owners) -> list[Handshake]:
+    """Return those of the results of `HandshakeCounter` that belong to a service."""
+    handshakes = []
+    for session, result in results:
+        if keys := owners.find(session):
+            server = next(iter(owners.members(session)), None)
+            handshakes.append(Handshake(keys[0], server, session.client, result))
+    return handshakes
+
+
+class ServerResults:
+    """The totals of the results at each real server, with which an alert compares the servers of a service.
+
+    A scanner leaves handshakes unfinished at all servers alike, unless the service keeps each client at one
+    server. In such a service, a client's unfinished handshakes therefore count only once in each PERIOD.
+    """
+
+    def __init__(self) -> None:
+        self.totals: dict[Member, Counter[Result]] = {}
+        self._counted_clients: set[tuple[Member, bytes]] = set()
+        self._period_ends = 0.0
+
+    def add(self, handshakes: Iterable[Handshake], table: Table, now: float) -> None:
+        if now >= self._period_ends:
+            self._begin_period(table, now)
+        for _, member, client, result in handshakes:
+            if member is None:
+                continue
+            key, _ = member
+            if result is Result.UNFINISHED and _keeps_clients(table[key].service):
+                if (member, client) in self._counted_clients:
+                    continue
+                self._counted_clients.add((member, client))
+            self.totals.setdefault(member, Counter())[result] += 1
+
+    def _begin_period(self, table: Table, now: float) -> None:
+        self._period_ends = now + PERIOD
+        self._counted_clients.clear()
+        self.totals = {
+            (key, server): counts
+            for (key, server), counts in self.totals.items()
+            if key in table and server in table[key].destinations
+        }
+
+
+def _keeps_clients(service: Service) -> bool:
+    return service.persistence_timeout > 0 or service.scheduler in ADDRESS_SCHEDULERS

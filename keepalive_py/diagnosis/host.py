@@ -10,9 +10,9 @@ from typing import Final
 
 from keepalive_py.dataplane.fullnat.sysctl import SETTINGS, dotted, read_sysctl
 from keepalive_py.diagnosis.blockers import may_serve_clients
-from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.listeners import LISTENING, Listener, listeners
 from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel.route_entries import RouteEntries, RouteEntry
 from keepalive_py.net import Family
 
 # Addresses for documentation, whose route is the default route. Nothing is sent to them.
@@ -30,9 +30,10 @@ def sysctl_command(family: Family, name: str, value: int, *links: str) -> str:
     return shlex.join(["sysctl", "-w", *keys])
 
 
-def without_default_route(families: Iterable[Family]) -> frozenset[Family]:
-    with contextlib.closing(Host()) as host:
-        return frozenset(family for family in families if host.route(ANY_CLIENT[family]) is None)
+def default_routes(families: Iterable[Family]) -> dict[Family, RouteEntry | None]:
+    """Return for each family the route that answers to clients take, or None."""
+    with contextlib.closing(RouteEntries()) as routes:
+        return {family: routes.entry(ANY_CLIENT[family]) for family in families}
 
 
 def local_programs() -> frozenset[Listener]:

@@ -7,7 +7,15 @@ import pytest
 from keepalive_py.announcer.export_monitor import LoweringFault
 from keepalive_py.announcer.lowering import fault_of
 from keepalive_py.announcer.routing import frr
-from keepalive_py.announcer.routing.client import GRACEFUL_SHUTDOWN, Preference, RouterSettings, Session
+from keepalive_py.announcer.routing.client import (
+    GRACEFUL_SHUTDOWN,
+    Preference,
+    RouterSettings,
+    RoutingDaemonError,
+    RoutingDaemonTimeout,
+    Session,
+)
+from keepalive_py.control.metrics import Exposition, announcer_metrics
 from keepalive_py.node.drains import ALL, Drain
 
 VIP = ip_address("192.0.2.10")
@@ -143,6 +151,38 @@ async def test_a_wide_route_announces_no_address(mock_daemon, sent, tmp_path, ro
     lb = await mock_daemon(config_with("", tmp_path))
     await lb.advance(20)
     assert lb.announcer.task.routing.is_unconfirmed(VIP) is is_unconfirmed
+
+
+@pytest.mark.parametrize(
+    ("error", "uplink", "established"),
+    [(RoutingDaemonTimeout, "up", []), (RoutingDaemonError, "degraded", ["0"] * 2)],
+)
+async def test_only_a_routing_daemon_that_is_gone_has_no_session(
+    mock_daemon, sent, tmp_path, monkeypatch, error, uplink, established
+):
+    async def fail(self):
+        raise error("no answer")
+
+    lines = "uplink a {\ninterface lo\n}\n" + PEERS.replace("remote_as", "uplink a\nremote_as")
+    lb = await mock_daemon(config_with(lines, tmp_path))
+    await lb.advance(20)
+    with monkeypatch.context() as patch:
+        patch.setattr(frr.Client, "sessions", fail)
+        await lb.advance(20)
+        status = lb.announcer.status()
+    assert status["uplinks"]["a"]["state"] == uplink
+    assert {session["state"] for session in status["sessions"].values()} == {"unknown"}
+    metrics = Exposition()
+    announcer_metrics(metrics, status)
+    assert [row.split()[-1] for row in metrics.rows["bgp_session_established"]] == established
+    assert await problems_after(lb, 20) == []
+    assert lb.announcer.status()["sessions"]["tor"]["state"] != "unknown"
+
+
+@pytest.mark.parametrize("fields", [{"bgpOriginCode": "?"}, {"origin": "incomplete"}])
+def test_the_origin_is_read_from_each_version_of_frr(fields):
+    routes = frr.parse_routes({"advertisedRoutes": {f"{VIP}/32": fields}})
+    assert routes[VIP].origin == 2
 
 
 EXTERNAL, INTERNAL = Session("a", None, True), Session("a", None, True, internal_as=65101)

@@ -1,6 +1,19 @@
 """Each handshake gets one result, and a connection from before the first sample gets none."""
 
-from keepalive_py.diagnosis.handshake_counts import STEADY_PART, HandshakeCounter, Result
+from ipaddress import ip_address
+
+import pytest
+
+from keepalive_py.diagnosis.handshake_counts import (
+    PERIOD,
+    STEADY_PART,
+    Handshake,
+    HandshakeCounter,
+    Result,
+    ServerResults,
+)
+from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
 from keepalive_py.sessions.model import Session
 
 
@@ -32,3 +45,22 @@ def test_an_old_connection_that_drifts_into_a_full_sample_proves_nothing():
     steady = [connection(port, "ESTABLISHED") for port in range(STEADY_PART)]
     results(counter, 0, *steady)
     assert results(counter, 1, *steady, connection(9999, "ESTABLISHED")) == []
+
+
+KEY = ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address("192.0.2.10"), 80))
+SERVER = Endpoint(ip_address("10.0.0.1"), 80)
+
+
+@pytest.mark.parametrize(
+    ("settings", "unfinished"), [({}, 100), ({"scheduler": "sh"}, 2), ({"persistence_timeout": 60}, 2)]
+)
+def test_one_scanner_counts_once_where_it_stays_at_one_server(settings, unfinished):
+    table = {KEY: ServiceEntry(Service(KEY, **settings), {SERVER: None})}
+    scan = [Handshake(KEY, (KEY, SERVER), b"scan", result) for result in Result] * 50
+    servers = ServerResults()
+    servers.add(scan, table, 0)
+    servers.add(scan, table, PERIOD)
+    counts = {Result.COMPLETED: 100, Result.UNANSWERED: 100, Result.UNFINISHED: unfinished}
+    assert servers.totals == {(KEY, SERVER): counts}
+    servers.add([], {KEY: ServiceEntry(Service(KEY), {})}, 2 * PERIOD)
+    assert servers.totals == {}

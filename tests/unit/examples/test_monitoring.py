@@ -26,6 +26,7 @@ NOT_IN_MEMORY = {  # they need a routing daemon, eBPF, a real server, other node
     "keepalive_replication_connections": {"kind"},
     "keepalive_replication_delay_seconds": {"member"},
     "keepalive_sampled_handshakes_total": {"service", "result"},
+    "keepalive_server_sampled_handshakes_total": {"service", "server", "result"},
     "keepalive_problem": {"kind", "severity"},
     "keepalive_bgp_session_established": {"session", "neighbour"},
     "keepalive_bgp_session_needed": {"session", "neighbour"},
