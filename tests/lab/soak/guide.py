@@ -28,6 +28,8 @@ EXAMPLE = re.compile(r"(?m)^(\w+)# (.*)\n((?:(?!\w+# ).*\n)*)")
 VARIABLE = re.compile(
     r"(?<= )\d+\.\d+\.\d+(\.post\S+)?(?= )|since \S+ \d\d:\d\d|\d+(?= connection| +shared)|(?<=connection)s"
 )
+# A drain prints a line for each state that it finds, and a slow routing daemon shows it more of them.
+PROGRESS = re.compile(r"(?m)^(still announced: \S+).*(?:\n\1(?: \(.*\))?$)*")
 PATIENCE = 90.0  # s until an output is as on the page
 
 
@@ -52,6 +54,11 @@ def wire(machines, bridge):
 def follow(machines, adapt=lambda script: script, steps=STEPS):
     """Run the sections of the steps with these numbers. `adapt` may change each script."""
     chosen = "".join(step for step in re.split(r"(?m)^(?=## )", GUIDE)[1:] if int(step[3]) in steps)
+    follow_sections(machines, chosen, adapt)
+
+
+def follow_sections(machines, chosen, adapt=lambda script: script):
+    """Run the sections of a text that is written like the guide."""
     for title, text in re.findall(r"(?ms)^##+ (?:\d\. |On the |On )?([^\n]*)\n(.*?)(?=^##|\Z)", chosen):
         prose_and_commands = re.sub(r"(?ms)^```.*?^```", "", text)
         script = textwrap.dedent("".join(re.findall(r"(?m)^    .*\n", prose_and_commands)))
@@ -77,7 +84,7 @@ def run(machines, machine, script):
 
 
 def words(output):
-    return VARIABLE.sub("", output).split()
+    return VARIABLE.sub("", PROGRESS.sub(r"\1", output)).split()
 
 
 def expect(machine, command, expected):

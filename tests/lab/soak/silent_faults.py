@@ -83,6 +83,9 @@ def check_faults(site):
         assert site.failed_clients() == []
         with static_route(site.node[1], "default nexthop via 10.1.1.1 nexthop via 10.2.1.1"):
             assert site.failed_clients(answer_time=2), "no client has taken the silent uplink"
+            site.wait(
+                lambda: "default_route_not_learned" in site.problems(1), "a warning of the static route"
+            )
     site.wait_for_routes()
     with silent(*((site.switch[2], f"eth{port}") for port in range(6))):
         site.wait_for_routes(dead_switch=2)
