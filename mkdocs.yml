@@ -11,7 +11,9 @@ hooks: [packaging/site_hooks.py]
 markdown_extensions:
   - pymdownx.superfences  # fenced blocks within lists
   - toc: {permalink: true}
-not_in_nav: /examples/
+not_in_nav: |
+  /examples/
+  /guards.md
 validation:
   omitted_files: warn
   absolute_links: warn
@@ -68,9 +70,13 @@ nav:
       - Upgrades: upgrade.md
   - Reference:
       - Glossary: glossary.md
+      - Requirements: requirements.md
       - Syntax: syntax.md
       - Keywords: reference.md
+      - Commands: commands.md
       - API and other tables: reference-api.md
+      - Library: reference-library.md
+      - Test kit: reference-kit.md
       - Differences from keepalived: differences.md
       - SNMP: snmp.md
       - D-Bus: dbus.md

@@ -20,7 +20,7 @@ import os
 
 
 class KeepaliveError(Exception):
-    """The base class."""
+    """The base class of the exceptions of keepalive_py."""
 
 
 class ConfigError(KeepaliveError):

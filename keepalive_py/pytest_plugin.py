@@ -109,7 +109,12 @@ with contextlib.suppress(ImportError):
 
     @pytest_asyncio.fixture
     async def scripted_server() -> AsyncIterator[StartServer]:
-        """Start servers on loopback, with switchable behaviour."""
+        """Start servers on loopback, with switchable behaviour.
+
+        `scripted_server(kind)` starts a `tcp`, `http`, `smtp`, `redis`, `agent`, `dns` or `udp` server on
+        127.0.0.1. Pass it in `backends`, or write `f"real_server {server}"` into a configuration.
+        `self_signed(directory)` makes a context for `tls=`.
+        """
         from keepalive_py.testing import DatagramServer, Server
 
         servers: list[Server] = []

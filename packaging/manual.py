@@ -24,21 +24,30 @@ FILES = {
 }
 DAEMON_STATUSES = {
     "0": "Success; also if the daemon runs already, and for -t without a configuration file.",
-    "1": "The command line is wrong, the dataplane is missing, or a pid or log file cannot be created.",
+    "1": "The command line is wrong, IPVS is missing with --dataplane ipvs, or a pid or log file cannot be "
+    "created.",
     "2": "The configuration lacks a required value.",
-    "4": "There is no permission for the IPVS table or the pid files. With -t: only fatal problems.",
-    "5": "With -t: other errors.",
-    "6": "The configuration or a required include is missing. With -t: also scripts without script security.",
-    "69": "Another program manages the IPVS table.",
+    "4": "At a start: there is no permission for the IPVS table or the pid files. With -t: the configuration "
+    "file exists, but is unreadable or too large.",
+    "5": "With -t: other errors in the configuration, such as an unknown keyword.",
+    "6": "At a start: the configuration or a required include is missing. With -t: a security warning, such "
+    "as scripts without enable_script_security, or an error of an include; this takes precedence over 4 "
+    "and 5.",
+    "69": "At a start: another program manages the IPVS table.",
     "70": "A bug; KEEPALIVE_PY_DEBUG=1 shows where.",
     "204": "Out of memory.",
 }
+KEEPALIVEDS_STATUSES = """\
+keepalived returns the same values, although its manual page gives 3, 4 and 5 for what -t reports as
+4, 5 and 6.
+"""
 CTL_STATUSES = {
     "0": "Success.",
     "1": "The command has failed or was refused, or what it tests does not hold.",
     "2": "The command line is wrong, or no daemon answers. For checks try and toa verify: the test cannot "
     "run. For local-addresses: an address is nearly full.",
     "3": "A reload waits for confirmation.",
+    "5": "For undrain: another drain keeps the target out.",
     "70": "A bug; KEEPALIVE_PY_DEBUG=1 shows where.",
     "130": "The command was interrupted.",
 }
@@ -65,11 +74,18 @@ def item(term: str, text: str) -> str:
     return f".TP\n.B {escape(term)}\n{escape(text)}\n"
 
 
+def flag_names(flag: options.Flag) -> str:
+    names = ", ".join([f"-{flag.short}"] * bool(flag.short) + [f"--{flag.long}"])
+    return names + (f"[={flag.argument}]" if flag.optional else f"={flag.argument}" if flag.argument else "")
+
+
+def flag_help(flag: options.Flag) -> str:
+    return f"{flag.help} ({flag.difference})" if flag.difference else flag.help
+
+
 def daemon_page() -> str:
     def describe(flag: options.Flag) -> str:
-        names = ", ".join([f"-{flag.short}"] * bool(flag.short) + [f"--{flag.long}"])
-        argument = f"[={flag.argument}]" if flag.optional else f"={flag.argument}" if flag.argument else ""
-        return item(names + argument, f"{flag.help} ({flag.difference})" if flag.difference else flag.help)
+        return item(flag_names(flag), flag_help(flag))
 
     return page(
         "keepalive-py",
@@ -82,6 +98,7 @@ def daemon_page() -> str:
         *map(describe, options.OWN_FLAGS),
         ".SH EXIT STATUS\n",
         *(item(status, text) for status, text in DAEMON_STATUSES.items()),
+        f".PP\n{escape(KEEPALIVEDS_STATUSES)}\n",
         ".SH FILES\n",
         *(item(path, text) for path, text in FILES.items()),
         ".SH SEE ALSO\n.BR keepalive\\-ctl (8),\n.BR keepalived.conf (5),\n.BR ipvsadm (8)\n",

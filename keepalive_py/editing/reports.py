@@ -41,6 +41,8 @@ class Change:
     - `keyword`, `old`, `new`: a changed setting and its values as text; None for a whole block.
     - `service_name`: the `name` of the virtual server that contains the block, if it has one.
     - `config_ids`: the nodes that have this difference; empty if all have it.
+
+    `kind` is `added`, `removed` or `changed`.
     """
 
     kind: Literal["added", "removed", "changed"]

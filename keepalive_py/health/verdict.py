@@ -89,6 +89,8 @@ class Passed(_Detailed):
 
 @dataclass(frozen=True, slots=True)
 class Failed(_Detailed):
+    """The check has failed for this `reason`. `detail` is a text for the operator."""
+
     reason: Reason
     detail: str = ""
     exit_status: int | None = None  # MISC_CHECK

@@ -31,7 +31,11 @@ __all__ = ["CheckResult", "run_checks", "watch_checks"]
 
 @dataclass(frozen=True)
 class CheckResult:
-    """One run of a health check. It is `unknown` if it could not run here."""
+    """One run of a health check. It is `unknown` if it could not run here.
+
+    `result` is `passed`, `failed` or `unknown`. `reason` and `detail` say why the check has not passed, such
+    as `refused`. `weight` is the weight that it reports, if any.
+    """
 
     service: str
     server: str
@@ -47,7 +51,15 @@ class CheckResult:
 async def run_checks(
     configuration: Configuration, *, server: str | None = None, service: str | None = None
 ) -> list[CheckResult]:
-    """Run health checks once, in the running loop. Raises LookupError if none is selected."""
+    """Run health checks once, in the running loop. Raises LookupError if none is selected.
+
+    The real servers are checked concurrently in your event loop, up to four at one address, without retries.
+    Scripts and Python checks run in child processes. `server=` and `service=` limit the run to some servers,
+    and raise `LookupError` if none matches.
+
+    FILE_CHECK and BFD_CHECK need a daemon, and are `unknown`. The health checks of a `dns_pool` are `unknown`
+    too, unless `server=` names a server of that pool.
+    """
     loaded = configuration._loaded.shown.ready
     assert loaded.config is not None
     selected = try_checks.select(loaded.config, server, service)
@@ -67,7 +79,13 @@ async def watch_checks(
     configuration: Configuration, *, service: str | None = None
 ) -> AsyncGenerator[Event, None]:
     """Run health checks as the daemon does, until the iteration ends, and yield their events. Raises
-    LookupError if none is selected."""
+    LookupError if none is selected.
+
+    `service=` limits it to some services. It also works under uvloop. The checks end when their task is
+    cancelled, or when the iterator is closed, which `aclosing` does after a `break`. BFD_CHECK and the checks
+    of a `dns_pool` cannot run without a daemon: they give the event `check_unknown`, and their server keeps
+    its state.
+    """
     loaded = configuration._loaded.shown.ready
     assert loaded.config is not None
     # `only_checks` reduces the configuration to what `--checks-only` runs.

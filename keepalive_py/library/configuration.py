@@ -93,6 +93,11 @@ class Configuration:
     """A valid configuration. `services` has the real servers of each virtual server, named as in the API.
 
     `config_ids` are the nodes that `@ID` lines name.
+
+    Each value in the `settings` of a block is as `Editor.set` takes it. A keyword that has no value is
+    missing. Secrets are hidden, and `set` refuses their placeholder.
+
+    A pickled `Configuration` lacks the secrets too, so `diff`, `lint` and the checks need one from `load`.
     """
 
     services: dict[str, list[str]]
@@ -177,8 +182,19 @@ def load(
     installed_includes: bool = False,
     strict: bool = True,
 ) -> Configuration:
-    """Read a file or a template as `keepalive-ctl config check` does. Raises ConfigError if a node would not
-    start with the file. With `strict`, also raises it if an error would make the daemon ignore a setting."""
+    """Read a file or a template as `keepalive-ctl config check` does, also from a checkout. It is a blocking
+    call, and runs none of your scripts. It raises `ConfigError` if a node would not start, or would ignore a
+    part of the files. `Configuration.warnings` lists harmless errors, such as an obsolete keyword, and
+    scripts or interfaces that are missing on this host. `Configuration.files` lists the files that were read.
+
+    - `values` is the file of values. With it, or with a name that ends in `.j2`, the path is a template.
+    - `strict=False` also accepts a file with ignored settings, as a start of the daemon does.
+    - `config_id`, `extra_file` and `installed_includes` are the same as the options of `config check`.
+
+    A file can have `@ID` lines, which apply only to one node. Without `config_id`, `load` validates the lines
+    of all nodes, and returns the configuration that this host would run. To get another node's configuration,
+    pass one of `Configuration.config_ids` as `config_id`.
+    """
     options = options_for(path, values, extra_file, config_id, installed_includes)
     return configuration_of(options, read_node, strict=strict)
 

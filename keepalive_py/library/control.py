@@ -45,7 +45,11 @@ class ReloadRefused(KeepaliveError):
 
 
 class OverrideWarning(UserWarning):
-    """A change of the overrides is stored, but has less effect than the caller may expect."""
+    """A change of the overrides is stored, but has less effect than the caller may expect.
+
+    `drained`, `undrain`, `enable` and `weight` issue an `OverrideWarning` if another override remains. So
+    does any change that the kernel or a node of the cluster has not taken yet.
+    """
 
 
 @dataclass(frozen=True)
@@ -80,7 +84,11 @@ class Control:
     With `checks_only`, it asks this user's `keepalive-py --checks-only`.
 
     All methods raise NotAnswered and RequestRejected. A request can take effect although its task is
-    cancelled."""
+    cancelled.
+
+    By default, `path` is the socket of `keepalive-ctl`, and the client needs the same rights. It is not bound
+    to one event loop. You can `gather` any number of calls: 16 requests run at a time, and the others wait.
+    """
 
     def __init__(
         self,
@@ -104,9 +112,11 @@ class Control:
         return await self._connection.get(resource, **query)
 
     async def status(self) -> dict[str, Any]:
+        """Return `/v1/status` as plain values."""
         return dict(await self.get("/v1/status"))
 
     async def problems(self) -> list[Problem]:
+        """Return the problems that `keepalive-ctl status` lists."""
         return [Problem.from_json(row) for row in (await self.status())["problems"]]
 
     async def servers(self, *, service: str | None = None, server: str | None = None) -> list[ServerStatus]:
@@ -129,7 +139,12 @@ class Control:
 
     def events(self, *, kind: str | None = None) -> EventStream:
         """Return the daemon's events, also across a restart. They begin when `async with` enters the stream,
-        or else at the first iteration."""
+        or else at the first iteration.
+
+        To get the events of your own actions, enter the stream first: `async with daemon.events() as events`.
+        The stream survives a daemon restart that takes less than `timeout`. A slow reader gets an event
+        `lost`.
+        """
         return EventStream(self._connection, kind)
 
     async def wait_master(self, instance: str | None = None, *, timeout: float = 60.0) -> None:
@@ -157,6 +172,9 @@ class Control:
         Overrides, such as a drain, are ignored. Raises TimeoutError with the reasons. Raises KeepaliveError
         if the server has no check, or has one that the daemon does not run because its script is missing or
         unsafe.
+
+        It starts the checks at once, which requires the role `operator`. Further runs, as for `rise`, follow
+        at the configured intervals. In a cluster it uses only the checks of this node.
         """
         deadline = asyncio.get_running_loop().time() + timeout
         started_at = await self._run_checks(server, service)
@@ -272,6 +290,13 @@ class Control:
         After an exception or a cancellation the drain stays, because the work is not done. A block that
         succeeds ends its own drain, and that of an earlier failed block with the same reason. It warns of the
         overrides that remain.
+
+        While the block runs, it adds a few random characters to `reason`. If connections or routes remain
+        after `wait` seconds, `drain` and `drained` raise `TimeoutError`, and the drain stays. If no VRRP peer
+        takes the node over, the drain ends, and they raise `KeepaliveError`.
+
+        After an exception or a cancellation, the drain gets `reason` itself, unless an operator's override
+        has that reason, and the next block that succeeds with that reason ends it.
         """
         target = _override_target(server, service, vip, node, local)
         reason = reason or DEFAULT_REASON
@@ -308,7 +333,11 @@ class Control:
         reason: str | None = None,
     ) -> None:
         """End an override as `keepalive-ctl undrain` does. With `reason`, end only the override with it.
-        Warns of the overrides that remain."""
+        Warns of the overrides that remain.
+
+        If a real server has overrides and none matches `reason`, it raises RequestRejected. A real server
+        without overrides is no error.
+        """
         await self._delete_override(_override_target(server, service, vip, node, local), reason=reason)
 
     async def weight(
@@ -347,7 +376,11 @@ class Control:
         self, server: str, *, service: str | None = None, local: bool = False, reason: str | None = None
     ) -> None:
         """End an override as `keepalive-ctl enable` does. With `reason`, end only the override with it.
-        Warns of the overrides that remain."""
+        Warns of the overrides that remain.
+
+        If a real server has overrides and none matches `reason`, it raises RequestRejected. A real server
+        without overrides is no error.
+        """
         await self._delete_override(
             _override_target(server, service, vip=None, node=False, local=local),
             reason=reason,

@@ -46,6 +46,13 @@ class Editor:
     The arguments are those of `load`. Keywords that keepalived does not know go into the side file
     (`extra_file`), so that keepalived can still read the main file. With `extensions_in_main`, they go into
     the main file.
+
+    A value is a text, a number, a boolean, or a list for a keyword with several words.
+    `set("TCP_CHECK", server=…)` adds an empty block, and `set("real_server", [...], service=…)` makes a pool
+    equal a list. A refused operation raises `EditError`, and the `Editor` keeps the earlier changes. If
+    another program has changed the files, the exception is `FilesChanged`: begin again with a new `Editor`.
+
+    A `with` block waits for other edits for up to a minute.
     """
 
     def __init__(
@@ -112,6 +119,7 @@ class Editor:
         return self._session.apply(lambda node: add_service(node, service, like, servers, settings or {}))
 
     def remove_service(self, service: str) -> bool:
+        """Remove the virtual servers that `service` selects."""
         return self._session.apply(lambda node: remove_service(node, service))
 
     def set(

@@ -49,6 +49,13 @@ class VirtualClock:
     """The virtual time of the running event loop.
 
     `now` is the time of the loop in seconds, and `elapsed` the seconds since the clock was created.
+
+    If a reload or stop has to wait, as for a drain, it advances the clock by that time.
+
+    Before it moves on, the clock waits for real work: up to 30 s for `asyncio.to_thread`, and up to a second
+    for a MISC_CHECK, for the reply to a check, mail or webhook, and for a thread that the test itself has
+    left running. It does not wait for an application that asks another process, such as a database: test that
+    in real time. It does not control times of day, such as the end of a drain with a duration.
     """
 
     def __init__(self) -> None:
@@ -101,6 +108,7 @@ class VirtualClock:
 
     @property
     def elapsed(self) -> float:
+        """The seconds since the clock was created."""
         return float(self.now - self.began)
 
     async def advance(self, seconds: float) -> None:

@@ -73,6 +73,26 @@ class Daemon(Faults, Expectations):
         `stop`            ends                        stays
         `kill`            ends in the background      is replaced, as by a reboot
         further `start`   is replaced, and begins     stays
+
+    Name a service or server as `table()` does (`TCP 192.0.2.10:80`, `[2001:db8::1]:80`), or as the log or the
+    file does. An address alone means all its ports. A name that cannot match raises `UnknownName`.
+
+    The daemon may use only the test's own files and listeners:
+
+    - Of IPVS, nftables, DPVS, sysctls, session replication and `vip_bind_dev`, only the table exists, in
+      memory.
+    - Interfaces, addresses, routes, rules and adverts are simulated.
+    - Notify, FIFO, startup and shutdown scripts are recorded, and do not run.
+    - A `vrrp_script`, a `vrrp_track_process`, BFD and kernel modules work until the test says otherwise.
+    - Files, FIFOs and directories are redirected into a temporary directory unless they are the test's own;
+      `path` returns the new path.
+    - Key files of `auth_hmac` are simulated, so that equal paths give equal keys. A key file of the test's
+      own must be valid at a reload.
+    - Mails and webhooks are recorded, and are also sent if the receiver is the test's own.
+    - etcd does not answer unless it is the test's own, and the start does not wait for it.
+    - A routing daemon and SNMP are used only if their socket is the test's own. D-Bus is off.
+    - `control { listen }` listens on loopback if the address is loopback or a wildcard, and not at all in a
+      pair. `Options(control=…)` gives a Unix socket.
     """
 
     def __init__(self, runtime: InProcessDaemon, environment: InProcessEnvironment) -> None:
@@ -101,6 +121,7 @@ class Daemon(Faults, Expectations):
 
     @property
     def dataplane(self) -> MemoryDataplane:
+        """The simulated IPVS table. Its `history` has the changes that the daemon has made to it."""
         return self.environment.dataplane
 
     @property
@@ -120,10 +141,12 @@ class Daemon(Faults, Expectations):
 
     @property
     def mails(self) -> list[Mail]:
+        """Each mail that the daemon has sent."""
         return self.environment.records.mails
 
     @property
     def webhooks(self) -> list[WebhookCall]:
+        """Each request to a webhook."""
         return self.environment.records.webhooks
 
     @property
@@ -144,6 +167,9 @@ class Daemon(Faults, Expectations):
     def history(self) -> list[RecordedEvent]:
         """All events: `events`, those of VRRP, addresses, scripts and mails, and the test's own actions. In a
         pair, the history covers all nodes.
+
+        The further kinds are `vrrp_state`, `vrrp_priority`, `vrrp_advert_refused`, `address_added`,
+        `address_removed`, `command`, `mail`, and `test` for the test's own actions.
         """
         return self.environment.records.history.events
 
@@ -214,13 +240,19 @@ class Daemon(Faults, Expectations):
         `service` are ADDRESS:PORT, `check` is a kind such as TCP_CHECK; the default is every check of the
         server. Raises LookupError if there is no such check, RuntimeError if the checks of this daemon use
         sockets.
+
+        `Passed(weight=5)` also reports a weight, as a script with `misc_dynamic` does.
         """
         if self.environment.verdicts is None:
             raise RuntimeError("the checks of a live daemon use real sockets: change the servers instead")
         self.environment.verdicts.set_results(self.checks(server, service, check), *results)
 
     def fail(self, server: str, reason: Reason | str = Reason.REFUSED, **which: str) -> None:
-        """Let the checks of a real server fail from their next run on."""
+        """Let the checks of a real server fail from their next run on.
+
+        The reason is `refused` (the default), `timeout`, `unreachable`, `reset`, `tls`, `status` or another
+        value of `Reason`.
+        """
         self.set_results(server, reason, **which)
 
     def recover(self, server: str, **which: str) -> None:
@@ -341,7 +373,10 @@ class Daemon(Faults, Expectations):
     # Start, reload, drain, stop.
 
     async def start(self) -> None:
-        """Start the daemon, also again after `stop` or `kill`. Has no effect on one that runs."""
+        """Start the daemon, also again after `stop` or `kill`. Has no effect on one that runs.
+
+        After `kill`, it simulates a boot.
+        """
         if self._is_running:
             return
         if self._was_started:
@@ -374,7 +409,11 @@ class Daemon(Faults, Expectations):
         confirm: bool = False,
     ) -> bool:
         """Reload the file or template, another one (a path), or a text in its place. Returns False if the
-        configuration was rejected and the running one stays. `confirm` is that of `keepalive-ctl reload`."""
+        configuration was rejected and the running one stays. `confirm` is that of `keepalive-ctl reload`.
+
+        The reason is then in `refusal`. A text replaces the running file or template, without changing it on
+        the disk.
+        """
         self._require_running()
         self.runtime.set_source(config, values)
         self._record_action("reload")
@@ -393,6 +432,7 @@ class Daemon(Faults, Expectations):
             await self._request_drain(DrainRequests.create, address, "drain")
 
     async def undrain(self, address: str | None = None, *, service: str | None = None) -> None:
+        """End the drain of a real server, a virtual address, or without an argument the node."""
         if address and self._is_real_server(address, service):
             await self.enable(address, service=service)
         else:
@@ -579,6 +619,46 @@ async def run_daemon(
     - `values`: with these, or with a name that ends in .j2, `config` is a template. So is the file
       `template`.
     - `config_id`: the name with which `@id` lines are compared.
+
+    The kit reads paths below `/etc/keepalived` from the directory of the file under test. That applies to
+    includes, and to the scripts, functions and certificates of checks.
+
+    The kit raises `ConfigError` if the daemon would not start, if such an include is missing, or if an error
+    that fails `keepalive-py -t` makes the daemon ignore a setting. Other ignored settings and harmless
+    errors, such as an obsolete keyword, only cause warnings.
+
+    Reloads are validated as on a host that has every interface, notify script and certificate.
+
+    `options` is the rest of the command line, such as `Options(strict=True, max_removals=30)`. `strict=False`
+    accepts a file that has ignored settings. `dataplane` can have services already or refuse changes
+    (`refuse_next`), and `network` is a `MemoryNetwork` with your interfaces. `config_id` is also `node` in a
+    template, and `template` may name a bundled one. A pair has neither argument, and its nodes have their own
+    dataplane and network.
+
+    For type checkers, annotate the fixtures with `StartDaemon`, `StartPair` and `StartServer` from
+    `keepalive_py.pytest_plugin`, and the clock with `VirtualClock`.
+
+    `backends` says what answers the checks: your web application, or a `scripted_server`. Give one for all
+    real servers, or a dictionary by `ADDRESS:PORT` or `ADDRESS`. Every other server gets a backend that
+    passes its checks. Without `backends`, checks of loopback addresses are not mocked.
+
+    A mocked MISC_CHECK passes while the backend of its server serves, times out with `hang` and `blackhole`,
+    and otherwise exits with 1. `lb.backend(server).exit_status = 7` sets another status, which with
+    `misc_dynamic` is the weight 5.
+
+    - Without `run_scripts`, `mock_scripts` mocks a MISC_CHECK, but its program must exist. Without either,
+      the check is mocked if its command names the server's address and no file of the test, as with `curl`,
+      and otherwise runs.
+    - With `run_scripts=False`, the default of a pair, it is mocked. Without `mock_scripts`, it always passes
+      if the server also has a network check.
+    - With `run_scripts=True`, it runs.
+
+    A server that you have listed in `reach` has no backend, so its script is never mocked. The same holds for
+    a server on loopback, unless the test has `servers` or `backends`.
+
+    A PYTHON_CHECK runs in the process of the test, and gets the address and port of its backend, which speaks
+    HTTP by default. If an `option_file` is outside the test's directories, the function gets the file's path
+    in place of its content. With `run_scripts=False` the function is mocked like a script.
     """
     test_backends = create_backends(backends, servers) or (Backends() if sockets else None)
     options = options or Options()

@@ -72,6 +72,17 @@ class DescribedServer:
     - `tls`: True for a certificate with a placeholder name, a string for a certificate with that name, or the
       server's own context. The checks trust the certificates that the kit creates.
     - `proxy_protocol`: the server requires the PROXY header, of v1 or v2.
+
+    `endpoint` is `10.0.0.1:80` or `[2001:db8::1]:80`; a host with several ports has a description for each.
+    `protocol` is `http` (the default), `tcp`, `smtp`, `redis`, `agent`, `dns`, `udp`, `mysql`, `pgsql`,
+    `ldap` or `grpc`.
+
+    For `tcp`, `pages` maps a received line to its reply. The key `""` sets the default page of `http`, the
+    greeting of `tcp`, and the reply of `agent` and `udp`. An `app` can also test the virtual host. True or a
+    name in `tls` needs the program `openssl`.
+
+    Described servers have no STARTTLS, and Redis accepts any password. An application sees the scheme `http`,
+    as behind a proxy.
     """
 
     endpoint: str

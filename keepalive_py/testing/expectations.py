@@ -185,7 +185,12 @@ class Expectations:
         since: Mark | RecordedEvent | None = None,
         within: float = TIMEOUT,
     ) -> RecordedEvent:
-        """Expect an event that matches, and return the last one."""
+        """Expect an event that matches, and return the last one.
+
+        The filters are `server`, `service`, `reason`, `check`, `instance`, `state` and `address`, as far as
+        that kind of event has them. With `since`, only events count after that mark, or after an event that
+        `expect_event` has returned.
+        """
         __tracebackhide__ = True
         criteria = Criteria.read(
             kind, self.environment.names, seen=self._events_since(None), server=server, service=service,
@@ -215,7 +220,12 @@ class Expectations:
         since: Mark | RecordedEvent | None = None,
         lasting: float = 0.0,
     ) -> None:
-        """Expect that no event matches, neither so far nor while a further `lasting` seconds pass."""
+        """Expect that no event matches, neither so far nor while a further `lasting` seconds pass.
+
+        It takes the filters of `expect_event`. With `alpha`, a server starts as down, so checks that never
+        pass cause no event. For such a server, `expect_no_event("server_down")` fails with real checks and no
+        `since`, and otherwise warns.
+        """
         __tracebackhide__ = True
         criteria = Criteria.read(
             kind, self.environment.names, seen=self._events_since(None), server=server, service=service,

@@ -44,6 +44,7 @@ class Faults:
         self._set_script(name, None, f"script {name} hangs")
 
     def recover_script(self, name: str) -> None:
+        """Let a vrrp_script succeed from its next run on."""
         self._set_script(name, 0, f"script {name} succeeds")
 
     def _set_script(self, name: str, status: int | None, text: str) -> None:
@@ -61,6 +62,7 @@ class Faults:
         self._record_action(f"clients of {server} fail")
 
     def recover_clients(self, server: str) -> None:
+        """Let the clients of a real server get through again."""
         for endpoint in self._real_servers(server):
             self.environment.client_faults.pop(endpoint, None)
         self.host.clients.changed.set()
@@ -82,7 +84,10 @@ class Faults:
 
     def set_dns(self, name: str, *records: str | Srv, ttl: float = 0) -> None:
         """Let DNS answer for the name of a dns_pool with these addresses, or with these `Srv` records.
-        Without records the answer is empty. Raises ValueError."""
+        Without records the answer is empty. Raises ValueError.
+
+        Until this call the name does not exist, unless `reach` allows the real name servers.
+        """
         self.environment.dns.set_records(name, records, ttl)
         self._record_action(f"DNS has {len(records)} record(s) of {name}")
 
@@ -104,6 +109,7 @@ class Faults:
         self._record_action(f"process {name} ends")
 
     def recover_process(self, name: str) -> None:
+        """Start the processes of a vrrp_track_process."""
         programs = self.environment.programs
         programs.dead_processes -= programs.process_names(name)
         self._record_action(f"process {name} starts")
@@ -113,6 +119,7 @@ class Faults:
         self._set_carrier(name, carrier=False)
 
     def recover_link(self, name: str) -> None:
+        """Plug the cable of an interface."""
         self._set_carrier(name, carrier=True)
 
     def _set_carrier(self, name: str, *, carrier: bool) -> None:
@@ -127,6 +134,7 @@ class Faults:
         self._set_session(name, is_up=False)
 
     def recover_bfd(self, name: str) -> None:
+        """Let the session of a bfd_instance come up."""
         self._set_session(name, is_up=True)
 
     def _set_session(self, name: str, *, is_up: bool) -> None:
@@ -147,6 +155,7 @@ class Faults:
         self._set_module(name, works=False)
 
     def recover_module(self, name: str) -> None:
+        """Load a kernel module that the announcer requires."""
         self._set_module(name, works=True)
 
     def _set_module(self, name: str, *, works: bool) -> None:

@@ -58,6 +58,7 @@ class MemoryNetwork(Rtnetlink):
         self.machine.delete_link(self._index(name))
 
     def set_neighbour(self, address: Address | str, link: str, *, answers: bool) -> None:
+        """Set whether a neighbour on a link answers ARP or neighbour discovery."""
         address = ip_address(address)
         index = self._index(link)
         self._neighbours[address, index] = Neighbour(address, index, 0 if answers else NUD_FAILED)

@@ -33,7 +33,14 @@ __all__ = ["Pair", "run_pair"]
 
 class Pair:
     """The nodes by name: `pair["lb1"]` is a `Daemon`. Created by `run_pair`, or by the fixture
-    `mock_pair`."""
+    `mock_pair`.
+
+    The kit creates the interfaces that the files name. It connects the nodes' interfaces that have the same
+    name, and pairs the remaining ones in the order of their first use. A node gets its address from
+    `unicast_src_ip` or from the `unicast_peer` lines of the other nodes. Otherwise nodes that you name later
+    get higher addresses, which decides between equal priorities. An advert takes 0.5 ms, and a script takes
+    no time.
+    """
 
     def __init__(
         self, nodes: Mapping[str, Daemon], clock: VirtualClock, switch: Switch, history: History
@@ -62,6 +69,7 @@ class Pair:
         return Mark()
 
     async def advance(self, seconds: float) -> None:
+        """Let virtual time pass for all nodes."""
         await self.clock.advance(seconds)
 
     def split(self, *sides: str | Collection[str]) -> None:
@@ -86,6 +94,7 @@ class Pair:
             node.fail(server, reason, **which)
 
     def recover(self, server: str, **which: str) -> None:
+        """Let the checks of a real server pass on all nodes."""
         self.fail(server, "passed", **which)
 
     async def holders(self, address: str) -> list[str]:

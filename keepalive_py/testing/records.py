@@ -20,6 +20,8 @@ __all__ = ["History", "Mail", "RecordingEventLog", "Records", "WebhookCall"]
 
 @dataclass(frozen=True, slots=True)
 class Mail:
+    """One mail that the daemon has sent."""
+
     subject: str
     body: str
     recipients: tuple[str, ...]

@@ -56,6 +56,10 @@ class Server:
     - `is_strict`: act as a real web server, which refuses a request line without "HTTP/1.", and finds a page
       whatever its query string.
     - `proxy_protocol`: require a PROXY header.
+
+    A TCP_CHECK only connects, so it passes with `hang` and `reset`. A PING_CHECK fails while all TCP backends
+    of its address are in `blackhole`. `server.answers[path] = Answer(404, b"gone")` sets a reply; the path
+    `""` stands for all others, and `/HELO` for an SMTP command.
     """
 
     BEHAVIOURS: tuple[str, ...] = ("serve", "fail", "refuse", "blackhole", "hang", "reset", "slow", "flap")
@@ -106,24 +110,33 @@ class Server:
     # Behaviour.
 
     async def serve(self) -> None:
+        """Reply."""
         await self.set_behaviour("serve")
 
     async def fail(self) -> None:
+        """Give the protocol's error: a reset (TCP), 503 (HTTP), 421 (SMTP), SERVFAIL (DNS), an error (Redis),
+        `down` (agent) or silence (UDP).
+        """
         await self.set_behaviour("fail")
 
     async def refuse(self) -> None:
+        """Refuse connections and datagrams."""
         await self.set_behaviour("refuse")
 
     async def blackhole(self) -> None:
+        """Ignore SYNs."""
         await self.set_behaviour("blackhole")
 
     async def hang(self) -> None:
+        """Accept, and never reply."""
         await self.set_behaviour("hang")
 
     async def reset(self) -> None:
+        """Accept, and reset."""
         await self.set_behaviour("reset")
 
     async def flap(self) -> None:
+        """Serve and reset in turn."""
         await self.set_behaviour("flap")
 
     async def slow(self, delay: float) -> None:

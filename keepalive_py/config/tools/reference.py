@@ -4,13 +4,13 @@ A `Grammar` describes one kind of block: `title` is its keyword, `block` its dat
 grammars of the blocks inside it. The `kind` of a `Keyword` is the type of its value. Its `since` is the first
 version of keepalived that has it, "" if 2.2.7 has it, or "ours" if no version does.
 
-A test checks that the page equals `reference(language(REGISTRY))`.
+A test checks that the page equals what `reference` returns.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
@@ -27,13 +27,14 @@ from keepalive_py.config.tools.block_examples import (
     example_of,
 )
 
-__all__ = ["reference", "row", "status"]
+__all__ = ["TOP", "WHOLE_BLOCK", "reference", "row", "status"]
 
 OPENING: Final = """\
 # Keywords
 
 This page lists every keyword of the configuration, block by block. Each block has an example, and a link
-to the guide that explains its purpose. `keepalive-ctl config keyword WORD` prints the facts of one keyword.
+to the guide that explains its purpose. Longer rules follow the table of their block.
+`keepalive-ctl config keyword WORD` prints the facts and the rules of one keyword.
 
 - The column "in keepalived" says whether keepalived has the keyword: "yes" from its version 2.2.7, "since" a
   later version, "after 2.2.7" from an unknown later one, or "no". If keepalived must still read your main
@@ -50,6 +51,8 @@ HEADER: Final = (
     "| keyword | value | unit | default | in keepalived | meaning |",
     "|---|---|---|---|---|---|",
 )
+TOP: Final = "top"  # stands for the top level in the details
+WHOLE_BLOCK: Final = "block"  # the key of the details about a block as a whole
 NONE: Final = "–"
 BASE_CHECK_HEADINGS: Final = {CheckConfig: "Every check", NetworkCheckConfig: "Every check over the network"}
 SHARED_EXAMPLES: Final = {CheckConfig: EXAMPLE_OF_ANY_CHECK, NetworkCheckConfig: EXAMPLE_OF_NETWORK_CHECK}
@@ -73,9 +76,13 @@ class KeywordFacts(NamedTuple):
     status: str
 
 
-def reference(language: Language) -> str:
-    """Build the page with all keywords, one table for each kind of block."""
+def reference(language: Language, details: Mapping[str, Mapping[str, str]]) -> str:
+    """Build the page with all keywords, one table for each kind of block.
+
+    `details` has the longer rules in Markdown, by block and keyword.
+    """
     lines = [OPENING, "## The top level", "", *_table(_distinct_keywords(language.top))]
+    lines += _details(details.get(TOP, {}))
     for title, grammar, since in _sections(language.top):
         lines += [
             "",
@@ -85,6 +92,7 @@ def reference(language: Language) -> str:
             *_inheritance_paragraph(grammar.block),
         ]
         lines += _table(_unshared_keywords(grammar), since)
+        lines += _details(details.get(grammar.title, {}))
     for block, title in BASE_CHECK_HEADINGS.items():
         lines += [
             "",
@@ -95,6 +103,13 @@ def reference(language: Language) -> str:
         ]
     lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported_table()]
     return "\n".join(lines) + "\n"
+
+
+def _details(texts: Mapping[str, str]) -> Iterator[str]:
+    """Yield the longer rules of a block and of its keywords, which follow its table."""
+    for name, text in texts.items():
+        heading = () if name == WHOLE_BLOCK else ("", f"### `{name}`")
+        yield from (*heading, "", text.rstrip())
 
 
 def _unsupported_table() -> list[str]:

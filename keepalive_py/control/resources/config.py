@@ -64,7 +64,7 @@ KEEP_HOLDS: Final = Field(
 )
 CANDIDATE: Final = Field(
     name="candidate",
-    doc="Preview the reload as if a new file were already installed. `keepalive-ctl config validate` writes "
+    doc="Preview the reload as if a new file were already installed. `config validate` writes "
     "a private copy of this file on the node, and passes the token that identifies the copy. Leave the "
     "field empty to preview the installed files.",
     default="",

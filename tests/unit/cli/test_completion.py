@@ -76,7 +76,5 @@ def test_the_help_has_each_command_under_one_task(capsys):
 def test_the_manual_page_has_the_exit_statuses_of_the_reference():
     root = Path(__file__).parents[3]
     page = runpy.run_path(str(root / "packaging/manual.py"))["daemon_page"]().partition(".SH EXIT STATUS")[2]
-    section = (
-        (root / "docs/reference-api.md").read_text().partition("## Exit statuses")[2].partition("\n## ")[0]
-    )
+    section = (root / "docs/commands.md").read_text().partition("### Exit statuses of the daemon")[2]
     assert re.findall(r"(?m)^\.B (\d+)", page) == re.findall(r"(?m)^\| (\d+)", section) != []

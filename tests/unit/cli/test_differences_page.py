@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 import signal
+import tomllib
 from pathlib import Path
 from unittest.mock import MagicMock
 
@@ -48,10 +49,9 @@ def test_the_metrics_that_replace_snmp_exist() -> None:
 
 
 def held_by() -> list[tuple[str, str]]:
-    """Each row of the last table, with each of the names that hold it."""
-    table = PAGE.read_text(encoding="utf-8").partition("## Files, reloads, checks and scripts")[2]
-    rows = [line.strip("| ").split(" | ") for line in table.splitlines() if line.startswith("| ")][1:]
-    return [(row[0], name) for row in rows for name in re.findall(r"`([^`]+)`", row[-1])]
+    """Each subject of the table of files and checks, with each of the names that hold it."""
+    held = tomllib.loads(Path(__file__).with_name("differences.toml").read_text(encoding="utf-8"))
+    return [(subject, name) for subject, names in held.items() for name in names]
 
 
 @pytest.fixture(scope="module")
@@ -67,12 +67,10 @@ def test_what_differs_is_held_by_a_test(subject: str, name: str, known: set[str]
 
 
 def test_every_row_has_a_test() -> None:
-    rows = (
-        PAGE.read_text(encoding="utf-8").partition("## Files, reloads, checks and scripts")[2].count("\n| ")
-        - 1
-    )
+    section = PAGE.read_text(encoding="utf-8").partition("## Files, reloads, checks and scripts")[2]
+    _, *subjects = re.findall(r"(?m)^\| (.*?) \|", section.partition("\n## ")[0])
 
-    assert len({subject for subject, _ in held_by()}) == rows
+    assert sorted(subjects) == sorted({subject for subject, _ in held_by()})
 
 
 if __name__ == "__main__":

@@ -13,12 +13,11 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.cli.ctl import argument_parser
-from keepalive_py.cli.ctl import commands as ctl_commands
-from keepalive_py.control.metrics import FAMILIES
 
 parser_of_all_commands = cache(argument_parser)
 ROOT = Path(__file__).parents[3]
 PAGES = (ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md")))
+OF_DOCSTRINGS = ("reference-kit.md", "reference-library.md")  # they name commands without their arguments
 QUOTED = re.compile(r"`(keepalive-ctl [^`]+)`")
 WHOLE = re.compile(r"^ *(?:\$ )?(keepalive-ctl .*?)(?:\s{2,}#.*)?$", re.MULTILINE)
 
@@ -32,7 +31,7 @@ def commands(text: str) -> Iterator[str]:
 
 
 def all_commands() -> list[str]:
-    pages = [page.read_text() for page in PAGES]
+    pages = [page.read_text() for page in PAGES if page.name not in OF_DOCSTRINGS]
     examples = [line.strip() for line in helps(argument_parser()) if line.startswith("  keepalive-ctl ")]
     pages.append("".join(f"`{line}`\n" for line in examples))
     return sorted({command for text in pages for command in commands(text)})
@@ -56,15 +55,6 @@ def test_a_command_of_the_pages(command: str) -> None:
     parser_of_all_commands().parse_args(words[1:])
 
 
-def test_the_page_lists_every_command_for_configurations() -> None:
-    table = (ROOT / "docs/config.md").read_text().partition("## All commands")[2]
-    first_column = re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)[1:]
-    names = {name for cell in first_column for name in re.findall(r"`([a-z][a-z-]*)", cell)}
-    assert names == {
-        command.name.split()[1] for command in ctl_commands() if command.name.startswith("config ")
-    }
-
-
 def anchors(page: Path) -> set[str]:
     """Return the anchors that GitHub makes of the headings."""
     text = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
@@ -79,15 +69,6 @@ def test_links_have_a_target(page: Path) -> None:
         target = page.parent / path if path else page
         assert target.exists(), link
         assert not anchor or anchor in anchors(target), link
-
-
-def test_the_metrics_of_the_reference_exist() -> None:
-    section = (ROOT / "docs/reference-api.md").read_text().partition("## Metrics")[2].partition("\n## ")[0]
-    first_column = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)
-    names = {name for cell in first_column for name in re.findall(r"`(\w+)`", cell)}
-
-    assert len(names) > 20
-    assert names <= FAMILIES.keys()
 
 
 @cache

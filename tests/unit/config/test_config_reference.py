@@ -7,20 +7,26 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.cli.ctl import main
+from keepalive_py.cli.keyword_details import all_details
 from keepalive_py.config.build import language, load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.config.tools.block_examples import EXAMPLES as EXAMPLES_OF_BLOCKS
 from keepalive_py.config.tools.block_examples import example_of
-from keepalive_py.config.tools.reference import SHARED_EXAMPLES, reference
+from keepalive_py.config.tools.reference import SHARED_EXAMPLES, TOP, WHOLE_BLOCK, reference
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference.md"
 EXAMPLES = EXAMPLES_OF_BLOCKS | {kind: example_of(kind, checker.config) for kind, checker in REGISTRY.items()}
 
 
+def render():
+    return reference(language(REGISTRY), all_details())
+
+
 def test_the_reference_is_current():
-    assert PAGE.read_text(encoding="utf-8") == reference(language(REGISTRY)), f"run: python {__file__}"
+    assert PAGE.read_text(encoding="utf-8") == render(), f"run: python {__file__}"
 
 
 @pytest.mark.parametrize("kind", REGISTRY)
@@ -36,6 +42,25 @@ def test_every_keyword_says_what_it_is_for():
         grammars.extend(grammar.blocks.values())
         for keyword in grammar.keywords.values():
             assert keyword.doc.endswith("."), (grammar.title, keyword.name)
+
+
+def test_details_belong_to_a_block_or_a_keyword():
+    grammars = [language(REGISTRY).top]
+    known = {TOP: set(grammars[0].keywords)}
+    for grammar in grammars:
+        grammars.extend(grammar.blocks.values())
+        known[grammar.title] = {WHOLE_BLOCK, *grammar.keywords}
+    page = PAGE.read_text()
+    for block, texts in all_details().items():
+        assert texts.keys() <= known[block], block
+        assert all(text in page for text in texts.values()), block
+
+
+def test_the_command_prints_the_details_of_a_keyword_without_links(capsys):
+    assert main(["config", "keyword", "reconcile"]) == 0
+    printed = capsys.readouterr().out
+    assert "rereads the sysctls" in " ".join(printed.split())
+    assert "](" not in printed
 
 
 def test_each_row_can_be_read_alone_and_has_a_default_that_can_be_written():
@@ -99,4 +124,4 @@ def test_no_field_is_declared_twice():
 
 
 if __name__ == "__main__":
-    PAGE.write_text(reference(language(REGISTRY)), encoding="utf-8")
+    PAGE.write_text(render(), encoding="utf-8")

@@ -25,6 +25,7 @@ def render():
         for kind, entry in kinds.items():
             parts.append(f"### {kind}\n\n{entry['meaning']}\n")
             parts.append(f"- **Effect:** {entry['clients']}\n- **First command:** `{entry['command']}`\n")
+            parts += [entry["details"]] if "details" in entry else []
     return "\n".join(parts)
 
 

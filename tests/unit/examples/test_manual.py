@@ -40,18 +40,19 @@ def test_the_index_has_the_pages_of_the_navigation():
         item for section in sections for pages in section.values() for each in pages for item in each.items()
     ]
 
-    assert re.findall(r"(?m)^\| \[(.*?)\]\((?:\.\./)?(.*?)\)", page("index.md")) == entries
+    listed = " ".join(page("index.md").partition("## All pages")[2].split())
+    assert re.findall(r"\[(.*?)\]\((?:\.\./)?(.*?)\)", listed) == entries
 
 
 def test_the_tests_behind_the_promises_exist():
-    section = page("development.md").partition("## What holds the promises")[2].partition("\n## ")[0]
+    section = (ROOT / "tests/README.md").read_text().partition("## What holds the promises")[2]
     paths = re.findall(r"`(\S+\.py)`", section)
 
     assert len(paths) > 10
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-@pytest.mark.parametrize(("name", "words"), [("services.md", SCHEDULERS), ("templates.md", TYPES)])
+@pytest.mark.parametrize(("name", "words"), [("services.md", SCHEDULERS), ("commands.md", TYPES)])
 def test_each_scheduler_and_type_of_value_is_named(name, words):
     assert [word for word in words if f"`{word}`" not in page(name)] == []
 

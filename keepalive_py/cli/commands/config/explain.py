@@ -9,13 +9,16 @@ all kinds of checks. `skipped_nodes` gives a warning if the files have `@ID` lin
 from __future__ import annotations
 
 import argparse
+import re
 import sys
+import textwrap
 from collections.abc import Callable, Iterator
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command, json_argument, no_arguments, print_json
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
+from keepalive_py.cli.keyword_details import details_of
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Span
@@ -26,7 +29,7 @@ from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.tools.json_schema import as_plain, schema
 from keepalive_py.config.tools.provenance import Setting, explained
-from keepalive_py.config.tools.reference import row
+from keepalive_py.config.tools.reference import TOP, row
 from keepalive_py.daemon.reload.loading import read, read_with_places
 from keepalive_py.editing.nodes import skipped_nodes
 from keepalive_py.plan.selection import is_service, parse_name
@@ -175,7 +178,8 @@ def keyword_arguments(parser: argparse.ArgumentParser) -> None:
 
 def keyword(args: argparse.Namespace) -> int:
     """Return 1 if there is no such keyword."""
-    blocks = dict(find_blocks(language(REGISTRY).top, args.keyword))
+    top = language(REGISTRY).top
+    blocks = dict(find_blocks(top, args.keyword))
     if not blocks:
         all_keywords = list(language(REGISTRY).owners)
         suggestion = nearest(args.keyword, all_keywords)
@@ -190,6 +194,10 @@ def keyword(args: argparse.Namespace) -> int:
         for name, text in facts.items():
             if text not in ("", "–"):
                 print(f"    {name:<8} {text}")
+    texts = (details_of(TOP if title == top.title else title, each.name) for title, each in blocks.items())
+    for text in dict.fromkeys(filter(None, texts)):
+        without_links = re.sub(r"\[([^]]*)]\([^)]*\)", r"\1", text)
+        print("\n" + textwrap.indent(without_links.rstrip(), "    "))
     return 0
 
 

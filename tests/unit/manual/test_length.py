@@ -1,0 +1,19 @@
+"""A guide is short. Move a rule for a rare case to the text of its keyword, option or problem."""
+
+from pathlib import Path
+
+DOCS = Path(__file__).parents[3] / "docs"
+MAX_WORDS = 1500
+READ_THROUGH = {"concepts", "first-service", "first-cluster", "runbook"}
+NO_GUIDES = {
+    "architecture", "commands", "development", "differences", "kernel", "measurements", "problems",
+    "reference", "reference-api", "reference-kit", "reference-library",
+}  # fmt: skip
+STILL_TOO_LONG = {
+    "bgp", "diagnosis", "dying-servers", "fullnat",
+}  # fmt: skip
+
+
+def test_no_guide_has_more_than_its_words():
+    too_long = {page.stem for page in DOCS.glob("*.md") if len(page.read_text().split()) > MAX_WORDS}
+    assert too_long - READ_THROUGH - NO_GUIDES == STILL_TOO_LONG
