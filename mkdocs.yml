@@ -78,6 +78,7 @@ nav:
       - Library: reference-library.md
       - Test kit: reference-kit.md
       - Differences from keepalived: differences.md
+      - Differences in rare cases: reference-differences.md
       - SNMP: snmp.md
       - D-Bus: dbus.md
       - Kernel resources: kernel.md

@@ -659,6 +659,19 @@ async def run_daemon(
     A PYTHON_CHECK runs in the process of the test, and gets the address and port of its backend, which speaks
     HTTP by default. If an `option_file` is outside the test's directories, the function gets the file's path
     in place of its content. With `run_scripts=False` the function is mocked like a script.
+
+    The simulation has these limits:
+
+    - Backends listen on whatever port a check names. Unless they are scripted servers, the checks run without
+      TLS, the PROXY header and the lines of an EXPECT_CHECK, so mistakes in those go unnoticed.
+    - With a default backend, checks ignore `digest` and `regex` until the test sets an answer.
+    - MYSQL_CHECK, PGSQL_CHECK, LDAP_CHECK and GRPC_CHECK need no optional library, and do not log in. Their
+      result follows the backend's state, such as `refuse` or `hang`. With a `DescribedServer`, the protocol
+      and TLS must match too.
+    - `bindto`, `bind_if` and `fwmark` have no effect. TOA_CHECK tests only the status of its page.
+    - The simulated host has all accounts, permissions and files that the file asks for, except for the
+      scripts and functions that really run. If a client certificate is missing, checks run without it.
+    - The table in memory accepts whatever IPVS accepts, even what nftables or DPVS would refuse.
     """
     test_backends = create_backends(backends, servers) or (Backends() if sockets else None)
     options = options or Options()

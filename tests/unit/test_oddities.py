@@ -1,5 +1,5 @@
 """What looks like an accident in keepalived, and what is made of it here: those that no other
-test holds. The table is in docs/differences.md, and test_differences_page.py holds it to tests."""
+test holds. The table is in manual/differences.toml, which names these tests."""
 
 from __future__ import annotations
 

@@ -6,8 +6,8 @@ DOCS = Path(__file__).parents[3] / "docs"
 MAX_WORDS = 1500
 READ_THROUGH = {"concepts", "first-service", "first-cluster", "runbook"}
 NO_GUIDES = {
-    "architecture", "commands", "development", "differences", "kernel", "measurements", "problems",
-    "reference", "reference-api", "reference-kit", "reference-library",
+    "architecture", "commands", "development", "kernel", "measurements", "problems",
+    "reference", "reference-api", "reference-differences", "reference-kit", "reference-library",
 }  # fmt: skip
 STILL_TOO_LONG = {
     "bgp", "diagnosis", "dying-servers", "fullnat",
