@@ -39,7 +39,27 @@ def wait_critical(site, kind):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_generated_history(seed):
-    assert play(generate(seed)).violations == []
+    assert play(replace(generate(seed), incidents=())).violations == []
+
+
+@pytest.mark.parametrize(
+    ("seed", "incident", "alert"),
+    [
+        (4, "no_route_back", "ServerFailsClients"),
+        (13, "static_route_over_both_uplinks", "StaticRouteOverFailedUplink"),
+        (15, "same_local_addresses", "CriticalProblem"),
+    ],
+)
+def test_a_fault_that_fails_clients_pages(seed, incident, alert):
+    record = play(generate(seed).without_steps(incident))
+    assert record.violations == []
+    assert any(alert in check for check in record.counts), record.counts
+
+
+@pytest.mark.parametrize("incident", ["blinking_default", "new_groups", "scan", "flood"])
+def test_a_harmless_incident_fails_no_client_and_pages_nobody(incident):
+    history = generate(4).without_steps(incident)
+    assert play(replace(history, setup=replace(history.setup, router="bird-rendered"))).violations == []
 
 
 def test_these_histories_have_each_kind_of_network_and_fault():
@@ -54,7 +74,8 @@ def test_these_histories_have_each_kind_of_network_and_fault():
 
 
 def test_the_oracle_notices_a_route_that_stays():
-    history = replace(generate(3), steps=(Step("lose_default", 1, World(without_default=frozenset({1}))),))
+    step = Step("lose_default", 1, World(without_default=frozenset({1})))
+    history = replace(generate(3), steps=(step,), incidents=())
     violations = play(history, release="7f074a8").violations
     assert {each.kind for each in violations} == {"wrong route", "failed client"}
 

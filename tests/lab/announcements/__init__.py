@@ -12,6 +12,11 @@ and rebooted. They lose uplinks, their default route or forwarding. After each s
 and the words of the commands must be right. At the end all faults are repaired. Then each address must
 return, `status` must have no problem, and none of the shipped alerts may fire.
 
+`incidents` follow, while `clients` keep arriving: the default route blinks or is hidden by a static one, two
+nodes share local addresses, a server fails its clients although its checks pass, or a node gets new groups.
+If over a tenth of the clients fail, an alert must page within three minutes. None may page under a scan or a
+flood of SYNs.
+
 `--release` tests an earlier release. `--compare` repeats with the last release each history in which a
 working port went unserved, and fails if that release serves it. The output counts all exemptions.
 """

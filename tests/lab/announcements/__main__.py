@@ -4,17 +4,22 @@ from __future__ import annotations
 
 import argparse
 import sys
+import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 from keepalive_py.lab.waiting import LabError
 from lab.announcements.histories import generate
-from lab.announcements.properties import LAST_RELEASE, Violation, compare, doubtful_part, play
+from lab.announcements.properties import LAST_RELEASE, compare, doubtful_part, play
+from lab.announcements.violations import Violation
 
 
 def evaluate(seed, args):
     """Print the result of one history, and return its counts."""
     history = generate(seed)
+    if args.only_incidents:
+        history = history.without_steps()
+    began = time.monotonic()
     counts = Counter()
     try:
         ours = play(history, dataplane=args.dataplane, release=args.release)
@@ -30,7 +35,7 @@ def evaluate(seed, args):
         violations = [Violation("no end", str(error))]
     counts["wrong histories"] += bool(violations)
     counts.update({f"wrong histories with: {violation.kind}" for violation in violations})
-    head = f"{seed:3} {'WRONG' if violations else 'right'} {history}"
+    head = f"{seed:3} {'WRONG' if violations else 'right'} {time.monotonic() - began:.0f} s {history}"
     print("\n    ".join((head, *map(str, violations))), flush=True)
     return counts
 
@@ -43,6 +48,7 @@ def main():
     parser.add_argument("--dataplane", choices=("nftables", "ipvs"), default="nftables")
     parser.add_argument("--compare", action="store_true", help="try whether the last release serves more")
     parser.add_argument("--release", metavar="COMMIT", help="test this release in place of the checkout")
+    parser.add_argument("--only-incidents", action="store_true", help="leave out the steps before them")
     args = parser.parse_args()
     totals = Counter()
     with ThreadPoolExecutor(args.jobs) as pool:

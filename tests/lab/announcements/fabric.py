@@ -9,6 +9,7 @@ namespace of its own, so it can stop passing packets and keep its carrier.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import ctypes
 import json
@@ -22,9 +23,10 @@ from keepalive_py.lab.namespace import link
 from keepalive_py.lab.routing import RouteWatch
 from keepalive_py.lab.waiting import LabError, eventually
 from lab.announcements.fabric_files import SWITCHES, FabricFiles, end_of_uplink
-from lab.announcements.site import Site
+from lab.announcements.site import PORTS, Site, echo
 from lab.daemons import KeepalivePy
 
+SECOND_SERVER = 101  # of the first port; it is another address of the servers' machine
 AGENT_PORT = 10050  # of Zabbix
 SESSION_TIME = 30.0  # s for sessions to follow their cable
 CLONE_NEWNS = 0x20000
@@ -105,7 +107,11 @@ class FabricSite(Site):
         self._attach(machine, "eth0", "rack", f"00:{host:02x}")
         machine.ip(self._assign(host, "eth0"))
         if machine is self.servers:
-            machine.ip(f"route add {self.local_range} {self._via_switches(2)}")
+            machine.ip(
+                f"route add {self.local_range} {self._via_switches(2)}", self._assign(SECOND_SERVER, "eth0")
+            )
+            server = machine.run(asyncio.start_server(echo, self.address(SECOND_SERVER), PORTS[0]))
+            self.callback(machine.call, server.close)
 
     def _start_switch(self):
         self._cables = self._machine("cables")
@@ -162,6 +168,12 @@ class FabricSite(Site):
     def _parts(self, number):
         return self._files.node_parts(number)
 
+    def _service(self, port):
+        text = super()._service(port)
+        server = re.search(r"(?ms)^    real_server.*^    }\n", text)[0]
+        second = server.replace(self.address(100), self.address(SECOND_SERVER)) if port == PORTS[0] else ""
+        return text.replace(server, server + second)
+
     def _write_files(self, number, home):
         super()._write_files(number, home)
         via_service = "check_via_service" if self.fabric.checks_via_service else ""
@@ -204,6 +216,39 @@ class FabricSite(Site):
             for switch, router in self._switch_routers.items():
                 router.config.write_text(self._switch_file(switch))
                 router.query("configure")
+
+    def pin_local_addresses(self):
+        """Have the servers send each local address of the rack to its node, whoever else claims it."""
+        for number in self.numbers:
+            for address in self.local_addresses(number):
+                self.servers.ip(f"neighbour replace {address} lladdr 02:00:00:00:00:{number:02x} dev eth0")
+
+    def has_default_route(self, number):
+        argv = ["ip", f"-{self.setup.family}", "route", "show", "default"]
+        return "via" in self.daemons[number].namespace.output(argv)
+
+    @contextlib.contextmanager
+    def failing_second_server(self, fault):
+        """Have it fail the local addresses of all nodes. It "has no route back", "drops" or "refuses"."""
+        server = self.address(SECOND_SERVER)
+        local = [address for number in self.numbers for address in self.local_addresses(number)]
+
+        def change_rules(verb):
+            rules = "".join(f"rule {verb} from {server} to {address} unreachable\n" for address in local)
+            self.servers.output(["ip", f"-{self.setup.family}", "-batch", "-"], stdin=rules)
+
+        if fault == "has no route back":
+            change_rules("add")
+            yield
+            change_rules("delete")
+            return
+        ip = self._by_family("ip", "ip6")
+        verdict = {"drops": "drop", "refuses": "reject with tcp reset"}[fault]
+        rule = f"{ip} saddr {{ {', '.join(local)} }} {ip} daddr {server} meta l4proto tcp {verdict}"
+        chain = f"chain input {{\ntype filter hook input priority 0\n{rule}\n}}"
+        self.servers.output(["nft", "-f", "-"], stdin=f"table inet failing {{\n{chain}\n}}\n")
+        yield
+        self.servers.output(["nft", "delete table inet failing"])
 
     def power_off(self, number):
         """The switches keep their carrier, so only BFD tells them. The daemon must not see its links go."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
+from lab.announcements.clients import SENDERS
 from lab.announcements.fabric_files import SWITCHES, Fabric
 from lab.announcements.routers import ROUTERS
 from lab.announcements.site import BYSTANDER_PORT, NEW_PORT, PORTS, Setup
@@ -72,11 +73,16 @@ class History:
     fabric: Fabric
     steps: tuple[Step, ...]
     begins_with_release: bool
+    incidents: tuple[str, ...] = ()  # they follow the steps
+
+    def without_steps(self, *incidents):
+        """Return the history with only these incidents, or else its own."""
+        return replace(self, steps=(), begins_with_release=False, incidents=incidents or self.incidents)
 
     def __str__(self):
         settings = vars(self.setup) | vars(self.fabric)
         words = [name if value is True else f"{name}={value}" for name, value in settings.items() if value]
-        return f"{' '.join(words)}: {', '.join(map(str, self.steps))}"
+        return f"{' '.join(words)}: {', '.join(map(str, (*self.steps, *self.incidents)))}"
 
 
 def generate(seed):
@@ -106,7 +112,24 @@ def generate(seed):
         world = step.world
     if world != world.repaired:
         steps.append(Step("repair", 0, world.repaired))
-    return History(seed, setup, fabric, tuple(steps), begins_with_release)
+    return History(
+        seed, setup, fabric, tuple(steps), begins_with_release, choose_incidents(seed, setup, fabric)
+    )
+
+
+def choose_incidents(seed, setup, fabric):
+    """Return a fault that fits the cluster, and then a sender of SYNs, whose entries would outlast it.
+
+    Without `routing_daemon` a node knows of no uplink, so it cannot report the loss of some replies.
+    """
+    faults = ["same_local_addresses", "no_route_back", "no_route_back_with_redispatch", "server_drops"]
+    faults += ["server_refuses"]
+    if not fabric.has_static_default:
+        faults += ["blinking_default", "static_route"]
+        faults += ["static_route_over_both_uplinks" if setup.is_asked else "static_route"]
+    groups = ["new_groups"] if setup.router == "bird-rendered" and fabric.replicates else []
+    # The family alternates with the seed. `seed // len(faults)` shifts the faults, so that each gets both.
+    return (*groups, faults[(seed + seed // len(faults)) % len(faults)], list(SENDERS)[seed % len(SENDERS)])
 
 
 def choose_fabric(chance, setup, begins_with_release):

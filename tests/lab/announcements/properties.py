@@ -20,7 +20,9 @@ from lab.announcements.histories import (
     right_next_hops,
     right_takers_of_answers,
 )
+from lab.announcements.incidents import play_incidents
 from lab.announcements.site import BYSTANDER_PORT, PORTS, answers
+from lab.announcements.violations import Violation, becomes_true
 
 LAST_RELEASE = "7f074a8"
 VERDICT_TIME = 30.0  # s for the checks to follow their servers
@@ -32,15 +34,6 @@ RECOVERY_TIME = 30.0  # s for the problems of a repaired cluster to end
 COPY_TIME = 1.5  # s; the manual promises copies of connections that are older than 0.5 s
 LASTING_CONNECTIONS = 8
 UNSEEN_ACTIONS = ("upgrade", "crash_and_start")  # they change no route
-
-
-@dataclass(frozen=True)
-class Violation:
-    kind: str
-    text: str
-
-    def __str__(self):
-        return f"{self.kind}: {self.text}"
 
 
 @dataclass
@@ -84,8 +77,10 @@ def play(history, *, dataplane="nftables", release=None):
             else:
                 record.counts["exempt: steps of the last release before an upgrade"] += 1
             world = step.world
-        if world == world.repaired:
+        if world == world.repaired and history.steps:
             record.add("at the end", false_alarms(site, record))
+        if world == world.repaired and history.incidents:
+            play_incidents(site, history.incidents, record)
     return record
 
 
@@ -158,13 +153,6 @@ def settle(site, world):
     if becomes_true(lambda: tables(site) == right, ROUTE_TIME):
         time.sleep(STEADY_TIME)
         becomes_true(lambda: tables(site) == right, ROUTE_TIME)  # the nodes decide one after the other
-
-
-def becomes_true(condition, seconds):
-    try:
-        return eventually(condition, within=seconds, what="", every=0.4)
-    except LabError:
-        return False
 
 
 def adds_idle_port(site, step):
@@ -333,7 +321,7 @@ def doubtful_part(history, ours):
         for port in set(step.world.all_ports) - ours.served[index]:
             if any(step.world.reaches(node, port) for node in range(1, history.setup.nodes + 1)):
                 length = index + 1
-    return replace(history, steps=history.steps[:length])
+    return replace(history, steps=history.steps[:length], incidents=())
 
 
 def compare(history, ours, released, intended):
