@@ -173,7 +173,10 @@ def forwarding_problem(service: Service, *, is_certain: bool = True) -> Problem:
     name = dotted(FORWARDING[service.key.family])
     what = "forwarding is off, so the answers of NAT and FULLNAT servers do not reach other hosts"
     severity = Severity.CRITICAL if is_certain else Severity.WARNING
-    return Problem("forwarding_off", what, str(service.key), f"{name}=0", f"sysctl -w {name}=1", severity)
+    remedy = f"sysctl -w {name}=1"
+    if service.key.family is Family.INET6:  # with forwarding, the kernel deletes such a route
+        remedy += " # if the default route has proto ra, first set accept_ra=2 for its interface"
+    return Problem("forwarding_off", what, str(service.key), f"{name}=0", remedy, severity)
 
 
 def blocker(service: Service, faults: HostFaults, cut_off: Sequence[Server]) -> str:

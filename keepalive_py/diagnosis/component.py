@@ -636,7 +636,7 @@ def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:
         f"{len(stuck)} connections to {names} wait for their handshake, and no newer one was seen to complete"
     )
     remedy = (
-        "unless they are from false addresses, a server is down, or it or this node has no route to the "
-        "clients: keepalive-ctl doctor --wait 30 tells which"
+        "unless they are from false addresses, a server is down, or it or this node lacks the route back, "
+        "to the clients or to FULLNAT's local addresses: keepalive-ctl doctor --wait 30 tells which"
     )
     return Problem("half_open", "connections stay half open", str(key), evidence, remedy)
