@@ -46,7 +46,7 @@ def test_a_generated_history(seed):
     ("seed", "incident", "alert"),
     [
         (4, "no_route_back", "ServerFailsClients"),
-        (13, "static_route_over_both_uplinks", "StaticRouteOverFailedUplink"),
+        (4, "static_route", "StaticRouteOverFailedUplink"),
         (15, "same_local_addresses", "CriticalProblem"),
     ],
 )

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ctypes
-import json
 import re
 import socket
 import subprocess
@@ -23,6 +22,7 @@ from keepalive_py.lab.namespace import link
 from keepalive_py.lab.routing import RouteWatch
 from keepalive_py.lab.waiting import LabError, eventually
 from lab.announcements.fabric_files import SWITCHES, FabricFiles, end_of_uplink
+from lab.announcements.readings import ask_bird, route_links
 from lab.announcements.site import PORTS, Site, echo
 from lab.daemons import KeepalivePy
 
@@ -215,7 +215,7 @@ class FabricSite(Site):
         elif changed:
             for switch, router in self._switch_routers.items():
                 router.config.write_text(self._switch_file(switch))
-                router.query("configure")
+                ask_bird(router, "configure")
 
     def pin_local_addresses(self):
         """Have the servers send each local address of the rack to its node, whoever else claims it."""
@@ -224,8 +224,7 @@ class FabricSite(Site):
                 self.servers.ip(f"neighbour replace {address} lladdr 02:00:00:00:00:{number:02x} dev eth0")
 
     def has_default_route(self, number):
-        argv = ["ip", f"-{self.setup.family}", "route", "show", "default"]
-        return "via" in self.daemons[number].namespace.output(argv)
+        return bool(route_links(self.daemons[number].namespace, self._by_family("0.0.0.0/0", "::/0")))
 
     @contextlib.contextmanager
     def failing_second_server(self, fault):
@@ -276,9 +275,7 @@ class FabricSite(Site):
 
     def links_in_use(self, switch, address):
         """Return the interfaces, such as `node1` or `mate`, over which a switch sends an address."""
-        argv = ["ip", f"-{self.setup.family}", "-json", "route", "show", address]
-        routes = json.loads(self.switches[switch].output(argv))
-        return {hop["dev"] for route in routes for hop in route.get("nexthops", [route])}
+        return route_links(self.switches[switch], address)
 
     def next_hops(self, address=None):
         links = set().union(*(self.links_in_use(switch, address or self.vip) for switch in SWITCHES))
@@ -291,8 +288,10 @@ class FabricSite(Site):
         """Return the pairs of a node and a switch between which all sessions of BGP and BFD are up."""
         working = set()
         for switch, router in self._switch_routers.items():
-            established = re.findall(r"^(node\d)_.*Established", router.query("show protocols"), flags=re.M)
-            watched = re.findall(r"(node\d) +Up", router.query("show bfd sessions"))
+            established = re.findall(
+                r"^(node\d)_.*Established", ask_bird(router, "show protocols"), flags=re.M
+            )
+            watched = re.findall(r"(node\d) +Up", ask_bird(router, "show bfd sessions"))
             for number in self.numbers:
                 if (
                     established.count(f"node{number}")
