@@ -93,7 +93,7 @@ def add_shared_objects(table: Objects) -> None:
         # This set has clients. `server` only declares the type of its key: an address and a port.
         table.sets[_just_sent(family)] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT)
 
-        is_answer = rule.only(family, Protocol.TCP) + is_syn_ack
+        is_answer = rule.only(family, Protocol.TCP)
         is_slow = rule.load(*server) + rule.is_in(slow_servers)
         is_prompt = _load_client(family) + rule.is_in(_just_sent(family))
         remember_slow = rule.load(*server) + rule.keep_in(slow_servers, SLOW_MEMORY)
@@ -101,7 +101,10 @@ def add_shared_objects(table: Objects) -> None:
         answer_rules.append(is_invalid + is_answer + remember_slow)
         # Each answer of a slow server renews its exemption, and a prompt one then ends it.
         answer_rules.append(is_answer + is_slow + remember_slow + is_prompt + forget_slow)
-    table.chains["late_answers"] = Chain(tuple(answer_rules), Hooks.LATE_ANSWERS)
+    table.chains["answers"] = Chain(tuple(answer_rules))
+    # Every packet of the node passes the base chain, so that has a single rule.
+    to_answers = rule.of_protocol(Protocol.TCP) + is_syn_ack + rule.jump("answers")
+    table.chains["late_answers"] = Chain((to_answers,), Hooks.LATE_ANSWERS)
 
 
 def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) -> list[bytes]:
@@ -113,17 +116,21 @@ def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) 
     connection = rule.load(*CONNECTION)
     # Only the first entry can show that a server is prompt. A later one may get the answer to an earlier SYN.
     is_untried = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.is_not_in(TRIED_TWICE)
+    first = IS_CLIENTS_SYN + is_untried + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY) + first_timeouts
+    is_second = connection + rule.is_not_in(TRIED_TWICE) + connection + rule.is_in(TRIED_ONCE)
+    second = (
+        IS_CLIENTS_SYN + is_second + connection + rule.keep_in(TRIED_TWICE, TWICE_MEMORY) + second_timeouts
+    )
+    usual_cases = []  # nearly every connection ends at one of these rules, so they come first
     exemptions = []
     for family in Family:
-        server = rule.load(rule.DESTINATION[family], rule.DESTINATION_PORT)
-        is_slow = rule.only(family, Protocol.TCP) + server + rule.is_in(_slow_servers(family))
+        server = rule.only(family, Protocol.TCP) + rule.load(rule.DESTINATION[family], rule.DESTINATION_PORT)
+        usual_cases.append(server + rule.is_not_in(_slow_servers(family)) + first)
+        is_slow = server + rule.is_in(_slow_servers(family))
         remember_client = _load_client(family) + rule.keep_in(_just_sent(family), PROMPT_TIME)
         exemptions.append(is_slow + is_untried + remember_client)
         exemptions.append(is_slow + usual_timeouts)
-    may_expire = IS_CLIENTS_SYN + connection + rule.is_not_in(TRIED_TWICE)
-    first = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY)
-    second = connection + rule.is_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_TWICE, TWICE_MEMORY)
-    return [*exemptions, may_expire + first + first_timeouts, may_expire + second + second_timeouts]
+    return [*usual_cases, *exemptions, second]
 
 
 def _load_client(family: Family) -> bytes:
