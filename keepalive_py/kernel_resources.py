@@ -226,7 +226,7 @@ class Hooks:
     PROXY_ACK = _at(FORWARD, -140, FILTER, SYN_PROXY, "validates the SYN cookie in an ACK")
     HANDSHAKES = _at(
         FORWARD, -50, FILTER, CLIENTS_TABLE,
-        "counts handshakes; with `redispatch`, drops a server's reset or ICMP error in reply to a SYN",
+        "counts handshakes; with `redispatch`, drops a server's refusal of a SYN, and its late answers",
     )  # fmt: skip
     STRAY_FORWARD = _at(
         FORWARD, -20, FILTER, STRAY,
@@ -338,9 +338,9 @@ UNORDERED: Final = {
 
 # ---------------------------------------------------------------- numbers
 
-# We use a single bit of the firewall mark, which the keyword `mark_bit` selects. It marks heartbeats, and the
-# packets that the relay sends again. The rules compare no other bit, and also match the endpoints of a
-# packet.
+# We use a single bit of the firewall mark, which the keyword `mark_bit` selects. It marks heartbeats, the
+# probes from a local address, and the packets that the relay sends again. The rules compare no other bit, and
+# also match other fields of a packet.
 MARK_BIT: Final = 30
 # A check that must go through the relay sets this SO_PRIORITY. The value needs no privilege, changes no
 # route, and results from no IP type of service. The relay's rule resets it.

@@ -47,6 +47,7 @@ from keepalive_py.daemon.dpvs_start import DpvsStart
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.keepalived_beside import KeepalivedBeside
 from keepalive_py.daemon.live_pools import LivePools
+from keepalive_py.daemon.local_answers import gets_answers
 from keepalive_py.daemon.mibs.component import SnmpComponent
 from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
 from keepalive_py.daemon.overrides.successors import Successors
@@ -254,6 +255,7 @@ class Assembly:
                 on_change=balancer.on_pools_changed,
                 wait_synced=writer.wait_written,
                 check_again=balancer.check_again,
+                gets_answers=lambda vs, local: gets_answers(vs, local, self._announcer, self._basic.vrrp),
             ),
             denied=self._access.count_refused,
             is_dropping=self._limits.is_dropping,

@@ -90,7 +90,7 @@ class Host(BasicHost):
         capabilities: Capabilities,
         relay: Relay,
         tables: TableReconciler,
-        reschedule: Callable[[float], None],
+        reschedule: Callable[[float], bool],
     ) -> Source:
         """Return the source from which `observe_clients` learns how the clients' handshakes end.
 

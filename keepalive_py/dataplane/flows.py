@@ -149,10 +149,10 @@ def _owners_including(table: Table, removed: Collection[Member], added: Collecti
     return Owners(servers, persistent_in(table))
 
 
-def delete_unanswered(
+def find_unanswered(
     servers: Collection[tuple[bytes, int]], spared: Collection[ServiceKey], *, in_ipvs: bool = True
-) -> None:
-    """Delete the connections whose SYN these servers have not answered, except those of `spared` services.
+) -> list[conntrack.Flow]:
+    """Return the connections whose SYN these servers have not answered, except those of `spared` services.
 
     The servers are given by address and port. With the nftables dataplane, the kernel is asked only for
     translated entries, which leaves out the many unanswered checks and probes. That filter cannot be used
@@ -160,12 +160,22 @@ def delete_unanswered(
     """
     spared_services = Owners(dict.fromkeys(spared, ()))  # `by_address` needs no servers
     entries = sessions.entries(only_translated=not in_ipvs, only_unanswered=True)
-    delete(flow for flow in _unanswered(entries, servers) if not spared_services.by_address(flow))
+    return [flow for flow in _unanswered(entries, servers) if not spared_services.by_address(flow)]
 
 
-def delete_unanswered_among(attempts: Iterable[Attempt], servers: Collection[tuple[bytes, int]]) -> None:
-    """Like `delete_unanswered`, but look only at these connections."""
-    delete(_unanswered(_look_up(attempts), servers))
+def find_unanswered_among(
+    attempts: Iterable[Attempt], servers: Collection[tuple[bytes, int]]
+) -> list[conntrack.Flow]:
+    """Like `find_unanswered`, but look only at these connections."""
+    return list(_unanswered(_look_up(attempts), servers))
+
+
+def without_entry(attempts: Collection[Attempt]) -> set[Attempt]:
+    """Return those of the connections that conntrack does not have."""
+    found = (conntrack.decode(entry, start=0, untranslated=True) for entry in _look_up(attempts))
+    return set(attempts) - {
+        (flow.client, flow.client_port, flow.virtual, flow.virtual_port) for flow in found if flow is not None
+    }
 
 
 def _unanswered(

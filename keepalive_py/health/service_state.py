@@ -41,7 +41,8 @@ class Ejection(NamedTuple):
     """The record of a server that is out of the pool because the connections of its clients fail.
 
     `failed` handshakes in a row took the server out at `since`. It gets connections again from `trial_at` on.
-    `is_brief`: the fault has not lasted long enough to run a script.
+    `is_brief`: the fault has not lasted long enough to run a script. With a `local_address` of FULLNAT, the
+    server answers the node's own address, but not that one.
     """
 
     reason: Reason
@@ -49,9 +50,11 @@ class Ejection(NamedTuple):
     since: float
     trial_at: float
     is_brief: bool = False
+    local_address: Address | None = None
 
     def __str__(self) -> str:
-        return f"{self.reason.value}; failed handshakes in a row: {self.failed}"
+        source = f" from the local address {self.local_address}" if self.local_address else ""
+        return f"{self.reason.value}{source}; failed handshakes in a row: {self.failed}"
 
 
 class ServerState:

@@ -31,9 +31,12 @@ SO_MARK: Final = 36
 PASS = (0x06, 0, 0, 0x40000)
 DROP = (0x06, 0, 0, 0)
 LOAD_HEADER_LENGTH: Final = (0xB1, 0, 0, 0)  # X = the length of the IPv4 header
+SKIP_IPV6_HEADER: Final = (0x01, 0, 0, 40)  # X = 40
 LOAD_HALF_WORD: Final = 0x28  # at the constant
 LOAD_HALF_WORD_AFTER_X: Final = 0x48  # at X + the constant
+LOAD_BYTE_AFTER_X: Final = 0x50
 JUMP_IF_EQUAL: Final = 0x15
+JUMP_IF_ANY_BIT: Final = 0x45
 MAX_PACKET_BYTES: Final = 65535
 BATCH_SIZE: Final = 64
 Instruction = tuple[int, int, int, int]

@@ -34,11 +34,13 @@ connect to the server's own address, and the daemon's *relay* rewrites their pac
 | `packet_fields` | where those rules find the server and the client in a packet; pure |
 | `source` | what the detector needs from the host; the test kit has its own |
 | `kernel_source`, `counter_source`, `sockets` | `source` on Linux, by rules or counters; its probes |
+| `local_probes` | the probes from a local address of FULLNAT |
 | `probe` | repeated attempts to connect |
 | `detector` | decides which servers to probe, eject and readmit; pure |
 | `answers` | when each host last answered a probe, and how fast; pure |
 | `watch` | feeds the detector, and carries out what it decides |
-| `waiting_clients` | deletes the conntrack entries of the clients that wait for an ejected server |
+| `waiting_clients` | finds the clients that wait for a server, and their conntrack entries |
+| `hurry` | makes the waiting Linux clients of an ejected server repeat their SYN at once |
 | `totals` | the numbers of all servers, and the SYNs that reach none; pure |
 | `component` | all of these as a part of the daemon |
 | `relay`, `relay_flows` | take checks and probes to the virtual address of a DR or TUN server |

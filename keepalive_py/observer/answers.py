@@ -19,6 +19,13 @@ from keepalive_py.observer.targets import Members
 
 MAX_ROUND_TRIP: Final = 1.0  # s; a later answer is the answer to a repeated SYN
 
+# A client's wait is usual up to this multiple of the server's round trip. The shortest of several round trips
+# counts, because a stall can lengthen one. They are forgotten after a time, since a server that is not
+# suspected is not probed, and so could become faster unnoticed.
+USUAL_ROUND_TRIPS: Final = 1.25
+MEASUREMENTS: Final = 3
+MEASUREMENT_TIME: Final = 120.0  # s
+
 
 class HostAnswers:
     """Remembers the answers to our probes, by the packed address of their host."""
@@ -26,6 +33,7 @@ class HostAnswers:
     def __init__(self) -> None:
         self._answered_at: dict[bytes, float] = {}
         self._round_trips: dict[bytes, float] = {}
+        self._measured: dict[bytes, tuple[float, ...]] = {}  # the latest round trips
 
     def note(self, host: bytes, verdict: Verdict, took: float, now: float) -> None:
         """Take the result of a probe. A refusal is an answer too: it shows that the host is there."""
@@ -33,6 +41,7 @@ class HostAnswers:
             self._answered_at[host] = now
         if isinstance(verdict, Passed) and took < MAX_ROUND_TRIP:
             self._round_trips[host] = took
+            self._measured[host] = (*self._measured.get(host, ()), took)[-MEASUREMENTS:]
 
     def retain(self, members: Members) -> None:
         """Forget the hosts that are no longer observed."""
@@ -41,6 +50,15 @@ class HostAnswers:
         hosts = members.hosts()
         self._answered_at = {host: moment for host, moment in self._answered_at.items() if host in hosts}
         self._round_trips = {host: seconds for host, seconds in self._round_trips.items() if host in hosts}
+        self._measured = {host: times for host, times in self._measured.items() if host in hosts}
+
+    def usual_wait(self, host: bytes, now: float) -> float:
+        """Return for how long a client waits for this host although nothing is wrong; 0 if that is
+        unknown."""
+        measured = self._measured.get(host, ())
+        if len(measured) < MEASUREMENTS or not self.has_answered(host, since=now - MEASUREMENT_TIME):
+            return 0.0
+        return USUAL_ROUND_TRIPS * min(measured)
 
     def has_answered(self, host: bytes, *, since: float) -> bool:
         return self._answered_at.get(host, -math.inf) > since

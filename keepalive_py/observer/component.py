@@ -34,7 +34,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, OBSERVING, Capabilities
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import rs_name, vs_label
-from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.health.service_state import Ejection, ServerState, ServiceState
 from keepalive_py.observer.source import Reading, Source
 from keepalive_py.observer.targets import ForwardingMode, Members, is_observable, names_of
 from keepalive_py.observer.totals import Totals
@@ -166,7 +166,7 @@ class Observer(Component):
                 service: vs for service, vs in self._indexed_configs.items() if service not in unchanged
             }
             return await asyncio.to_thread(self._watch.members.after_change, former)
-        return await asyncio.to_thread(Members, services)
+        return await asyncio.to_thread(Members, services, config.local_address_groups)
 
     async def _start_loops(self) -> None:
         await self._rules_loop.keep(self._update_rules, UNOBSERVED, every=STUCK_INTERVAL)
@@ -229,14 +229,14 @@ class Observer(Component):
 
     def _ejections(self) -> Iterator[Problem]:
         what = "the server is ejected, because its clients fail"
-        remedy = "fix the server; it returns by itself"
         for service in self._watch.members.services:
             if not service.ejected:
                 continue
             for server in service.servers:
                 if server.ejection is not None:
+                    where = _location(service, server)
                     yield Problem(
-                        "server_ejected", what, _location(service, server), str(server.ejection), remedy
+                        "server_ejected", what, where, str(server.ejection), _remedy(server.ejection)
                     )
 
     def _find_alone(self) -> set[ServerState]:
@@ -302,6 +302,15 @@ def _find_unobservable(config: Config) -> list[Problem]:
         for vs in config.virtual_servers
         if vs.observe_clients and not all(map(is_observable, vs.real_servers))
     ]
+
+
+def _remedy(ejection: Ejection) -> str:
+    if ejection.local_address is None:
+        return "fix the server; it returns by itself"
+    return (
+        f"give the server a route to {ejection.local_address} through this node, and admit that address in "
+        "its firewall; it returns by itself"
+    )
 
 
 def _location(service: ServiceState, server: ServerState) -> str:

@@ -84,7 +84,7 @@ class CounterSource(Sockets):
     that is not possible.
     """
 
-    def __init__(self, reschedule: Callable[[float], None] | None) -> None:
+    def __init__(self, reschedule: Callable[[float], bool] | None) -> None:
         super().__init__(relay=None)
         self._reschedule = reschedule
         self._ipvs: IpvsDataplane | None = None
@@ -166,6 +166,10 @@ class CounterSource(Sockets):
             if self._members.of(target):
                 yield target
 
+    async def local_waits(self, usual_wait: Callable[[Target], float]) -> list[Target]:
+        """Return nothing, because the counters do not show which clients wait."""
+        return []
+
     def counts(self, target: Target) -> Counts:
         """Return substitutes for the numbers of begun and completed handshakes."""
         activity = self._activity.get(target) or Activity()
@@ -195,7 +199,9 @@ class CounterSource(Sockets):
             activity.unverified_connections = 0
         return verdict
 
-    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+    async def move_clients(
+        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+    ) -> None:
         """Give waiting clients another server. The earliest of them has `waited` for so many seconds."""
         if self._reschedule is not None:
             self._reschedule(waited)

@@ -19,6 +19,11 @@ The other server passes between two failures of the target. So a fault of this n
 meanwhile ejects no server. A target can also pass our probe and still serve no client. Then we eject it for
 a *pause*, on stricter conditions, because no probe can tell when it has recovered.
 
+With FULLNAT, a server may answer the node's own address, from which we probe, but not a local address, from
+which its clients come. So `on_local_waits` examines a target with that address as its `source`, in the same
+three steps. The other server must answer the same address, and only the services that use it eject the
+target.
+
 A target is *active* during an examination, a failure or a pause, and *cleared* when it is trusted again. It
 is *stuck* if it fails but cannot be ejected.
 
@@ -49,7 +54,7 @@ from __future__ import annotations
 import enum
 import math
 from collections import Counter
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.model import RealServer
@@ -81,6 +86,11 @@ MIN_IDLE_TIME: Final = 0.05
 # or more, the polls become rare, so one poll is enough if the SYN is at least MIN_SYN_AGE old.
 BUSY_EXAMINATIONS: Final = 10
 MIN_SYN_AGE: Final = 0.05
+
+# While a server is probed again from a local address, it gets so few SYNs from the node's own, and must
+# answer one. An overloaded server drops both kinds, and is left to the usual examination, which heeds its
+# clients.
+CONTROL_SYNS: Final = 3
 
 # The time between two probes of a target grows with the age of its fault, within these bounds: it is
 # 0.1 s up to an age of 2 s, 1 s at 20 s, and 5 s from 100 s on.
@@ -280,6 +290,8 @@ class FailureDetector:
         self._answers = HostAnswers()  # when each host last passed or refused a probe, and its round trip
         self._all_silent_at: dict[ServiceState, float] = {}  # when no server of a pool answered a probe
         self._waiting: Mapping[Target, float] = {}  # of the last poll
+        self._waiting_since: dict[Target, float] = {}  # for the same targets
+        self._with_source: dict[Target, set[Target]] = {}  # the targets with a source, by that without it
 
     # ------------------------------------------------------------ what the caller reports
 
@@ -325,11 +337,27 @@ class FailureDetector:
         the age of its last SYN."""
         waiting_before = self._waiting
         self._waiting = waiting
+        since = self._waiting_since
+        self._waiting_since = {target: since.get(target, step.now - age) for target, age in waiting.items()}
         examinations = self._follow_active_targets(step)
         suspects = self._find_suspects(step, waiting_before, examinations)
         room = max(0, MAX_EXAMINATIONS - examinations.total())
         for target in self._sample(suspects)[:room]:
-            if self.members.of(target) and self._update_from_counters(step, target).idle > MIN_IDLE_TIME:
+            min_idle = MIN_IDLE_TIME + self.usual_wait(target, step.now)
+            if self.members.of(target) and self._update_from_counters(step, target).idle > min_idle:
+                self._begin_examination(step, target, ejection_ends_at=math.inf)
+
+    def on_local_waits(self, step: Step, targets: Collection[Target]) -> None:
+        """Examine these targets. Each has as its source the local address of a client that waits too long."""
+        room = max(0, MAX_EXAMINATIONS - self._count_examinations())
+        for target in self._sample(list(targets))[:room]:
+            servers = {server for _, server in self.members.of(target) if server.is_usable}
+            for other in self._active_forms_of(target):
+                # A first probe from the node's own address has shown no fault yet.
+                if other.source is not None or self._states[other].stage is not Stage.PROBING:
+                    servers -= {server for _, server in self.members.of(other)}
+            if servers:
+                self._update_from_counters(step, target)
                 self._begin_examination(step, target, ejection_ends_at=math.inf)
 
     def on_result(self, step: Step, target: Target, verdict: Verdict, took: float) -> None:
@@ -343,9 +371,43 @@ class FailureDetector:
                 if others and target in others and self.members.of(suspect) and self.members.of(target):
                     self._on_other_server_passed(step, suspect, target, took)
 
+    def is_awaited(self, target: Target) -> bool:
+        return target in self._waiting
+
     def count_awaited(self) -> int:
         """Return the number of targets that are suspected or have failed, and for which a client waits."""
         return sum(target in self._active for target in self._waiting)
+
+    def usual_wait(self, target: Target, now: float) -> float:
+        """Return for how long a client waits for the target although nothing is wrong."""
+        return self._answers.usual_wait(target.host, now)
+
+    def with_trusted_pools(
+        self, targets: Iterable[Target], unwritten: Iterable[Target], now: float
+    ) -> list[Target]:
+        """Return the targets whose waiting clients can only get servers that are under no suspicion.
+
+        The `unwritten` targets are ejected, but may still be in the kernel's table.
+        """
+        doubtful = {service for target in unwritten for service, _ in self.members.of(target)}
+        fresh_failures = Counter[ServiceState]()
+        for target in self._active.keys() | self.stuck.keys():
+            is_fresh = now - self._states[target].by_probes.since < BRIEF_FAULT_TIME
+            for service, server in self.members.of(target):
+                fresh_failures[service] += is_fresh and target.source is None
+                # An examination probes only a sample of a large pool. Where two fail together, more may have.
+                is_partly_probed = len(service.servers) > SAMPLE_SIZE + 1
+                if server.is_usable or (is_partly_probed and fresh_failures[service] > 1):
+                    doubtful.add(service)
+        return [
+            target
+            for target in targets
+            if all(
+                service.usable and not server.is_usable and service not in doubtful
+                for service, server in self.members.of(target)
+                if service.vs.redispatch
+            )
+        ]
 
     def review_stuck(self, step: Step) -> None:
         """Remove the targets from `stuck` that serve again, or have no more clients."""
@@ -359,6 +421,11 @@ class FailureDetector:
     def _forget_removed_servers(self, now: float) -> None:
         self._states = {target: state for target, state in self._states.items() if self.members.of(target)}
         self.stuck = {target: stuck for target, stuck in self.stuck.items() if target in self._states}
+        self._with_source = {
+            target: forms & self._states.keys()
+            for target, forms in self._with_source.items()
+            if self.members.of(target)
+        }
         self._answers.retain(self.members)
         self._all_silent_at = {
             service: moment
@@ -397,7 +464,7 @@ class FailureDetector:
                 self._eject(step, target)  # a pool may allow that only now
                 if state.stage is Stage.FAILED:
                     host_answers = self._answers.has_answered(target.host, since=state.by_probes.since)
-                    group: Target | bytes = target if host_answers else target.host
+                    group: Target | bytes = target if host_answers or target.source else target.host
                     due_for_probe.setdefault(group, []).append(target)
         chosen = [self._draw(targets, 1)[0] for targets in due_for_probe.values()]
         # Examinations use up the same budget of SYNs: 2 of them leave 64 - 2 * 12 = 40 recovery probes.
@@ -415,7 +482,8 @@ class FailureDetector:
         for target, age in self._waiting.items():
             # A handshake that is only under way shows in one poll, and not in two.
             has_waited = target in waiting_before or (is_busy and age >= MIN_SYN_AGE)
-            is_new_suspect = has_waited and target not in self._active
+            is_overdue = step.now - self._waiting_since[target] >= self.usual_wait(target, step.now)
+            is_new_suspect = has_waited and is_overdue and target not in self._active
             has_room = examinations[target.host] < MAX_EXAMINATIONS_PER_HOST
             if is_new_suspect and has_room and self._has_syn_since_last_probe(target, age, step.now):
                 suspects.append(target)
@@ -449,7 +517,9 @@ class FailureDetector:
         state.advance(Trigger.SUSPECTED)
         state.ejection_ends_at = ejection_ends_at
         self._active[target] = set()
-        self._probe_suspect(step, target, grace=self._round_trip(target))
+        # The usual wait has passed already, so it delays no ejection.
+        grace = max(0.0, self._round_trip(target) - self.usual_wait(target, step.now))
+        self._probe_suspect(step, target, grace=grace)
 
     def _probe_suspect(self, step: Step, target: Target, *, grace: float) -> None:
         self._states[target].probed_at = step.now
@@ -483,7 +553,11 @@ class FailureDetector:
         elif state.stage is Stage.PROBING_AGAIN:
             service, _ = self._largest_pool_of(target)
             all_silent_at = self._all_silent_at.get(service, -math.inf)
-            if fault is Reason.REFUSED or step.now - all_silent_at > NODE_FAULT_TIME:
+            if target.source is not None and not self._answers.has_answered(
+                target.host, since=state.probed_at
+            ):
+                self._clear(step, target)  # it does not answer the node's own address either
+            elif fault is Reason.REFUSED or step.now - all_silent_at > NODE_FAULT_TIME:
                 self._on_second_probe_failed(step, target, fault)
             else:
                 # All servers of the pool were silent lately, so this node may have had a fault. After such a
@@ -520,6 +594,8 @@ class FailureDetector:
             round_trip = max(self._round_trip(target), self._answers.round_trip(other.host) or 0)
             state.advance(Trigger.OTHER_PASSED)
             self._probe_suspect(step, target, grace=2 * round_trip)
+            if target.source is not None:
+                step.probes.append(self._make_probe(target.without_source, CONTROL_SYNS))
 
     def _check_timeout_of_others(self, step: Step, target: Target) -> None:
         """End the stage PROBING_OTHERS if no other server has passed in time, or if there is none."""
@@ -530,7 +606,8 @@ class FailureDetector:
             if step.now - state.probed_at < OTHER_SERVERS_TIMEOUT + 2 * fastest:
                 return
             since = state.by_probes.since
-            if not any(self._answers.has_answered(other.host, since=since) for other in others):
+            are_all_silent = not any(self._answers.has_answered(other.host, since=since) for other in others)
+            if are_all_silent and target.source is None:
                 service, _ = self._largest_pool_of(target)
                 self._all_silent_at[service] = step.now
         self._on_no_other_server_passed(step, target)
@@ -630,6 +707,8 @@ class FailureDetector:
         if state is None:
             state = TargetState(counts, by_clients=Evidence(step.now), by_probes=Evidence(step.now))
             self._states[target] = state
+            if target.source is not None:
+                self._with_source.setdefault(target.without_source, set()).add(target)
         if counts.completed != state.baseline.completed and not self._is_ejected(target):
             if state.by_clients.fault is Reason.REFUSED and state.stage in (Stage.NORMAL, Stage.PROBING):
                 # It denies only some clients.
@@ -722,7 +801,7 @@ class FailureDetector:
             client_handshakes = max(0, step.counts(target).begun - state.baseline.begun)
             failed_handshakes = client_handshakes + 1  # and our probe
             next_try_at = state.ejection_ends_at if is_paused else now
-            details = Ejection(cause.fault, failed_handshakes, now, next_try_at, is_brief)
+            details = Ejection(cause.fault, failed_handshakes, now, next_try_at, is_brief, target.source)
             step.report(service, ejection.eject(service, server, details))
             step.moves[target] = now - cause.since
 
@@ -740,9 +819,16 @@ class FailureDetector:
         state = self._states[target]
         counts = step.counts(target)
         if state.stage in EJECTING_STAGES:
+            still_failing = {
+                server
+                for other in self._active_forms_of(target)
+                if other != target and self._states[other].stage is Stage.FAILED
+                for _, server in self.members.of(other)
+            }
             for service, server in self.members.of(target):
-                # TRIAL is only the event's reason: the server has its full weight again at once.
-                step.report(service, ejection.readmit(service, server, step.now, Reason.TRIAL))
+                if server not in still_failing:
+                    # TRIAL is only the event's reason: the server has its full weight again at once.
+                    step.report(service, ejection.readmit(service, server, step.now, Reason.TRIAL))
         state.advance(Trigger.CLEARED)
         state.baseline = counts
         state.by_clients = Evidence(step.now)
@@ -754,6 +840,11 @@ class FailureDetector:
     def _largest_pool_of(self, target: Target) -> tuple[ServiceState, ServerState]:
         """Return the target's service with the most usable and ejected servers, and its server there."""
         return max(self.members.of(target), key=lambda member: member[0].usable + member[0].ejected)
+
+    def _active_forms_of(self, target: Target) -> list[Target]:
+        """Return the active targets that differ from this one at most in their source."""
+        plain = target.without_source
+        return [form for form in (plain, *self._with_source.get(plain, ())) if form in self._active]
 
     def _is_ejected(self, target: Target) -> bool:
         """Return whether a pool has ejected the target.
@@ -807,4 +898,4 @@ def _probe_interval(fault_age: float) -> float:
 
 
 def _sort_key(target: Target) -> bytes:
-    return target.key
+    return target.key + (target.source.packed if target.source else b"")

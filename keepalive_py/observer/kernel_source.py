@@ -18,26 +18,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
-from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.config.model import Config, Forwarding, RealServer, VirtualServer
+from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.verdict import Verdict
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import CLIENTS_TABLE, DISCARD_PORT
-from keepalive_py.net import IPVS, KERNEL_DATAPLANES, Protocol
-from keepalive_py.observer import rules, waiting_clients
+from keepalive_py.net import IPVS, KERNEL_DATAPLANES, Endpoint, Protocol
+from keepalive_py.observer import hurry, rules, waiting_clients
+from keepalive_py.observer.local_probes import LocalProbes
 from keepalive_py.observer.relay import Relay
 from keepalive_py.observer.sockets import Sockets
 from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import ForwardingMode, Members, Target, exempt_services
 from keepalive_py.observer.totals import MAX_KEYS, service_keys
+from keepalive_py.observer.waiting_clients import Handshake
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing.own_drops import is_conntrack_full
 from keepalive_py.system import registry
@@ -48,6 +52,7 @@ POLL_INTERVAL: Final = 0.05  # s
 MAX_POLL_INTERVAL: Final = 0.25  # s
 # The polls have their own budget of processor time, because clients wait for them.
 POLLING: Final = Budget(share=0.02)  # of one processor
+LOCAL_WAITS: Final = Budget(share=0.01)
 
 
 class RuleInputs(NamedTuple):
@@ -62,11 +67,12 @@ class RuleInputs(NamedTuple):
 class KernelSource(Sockets):
     """Observes handshakes by nftables rules. It is a `Source`.
 
-    `reschedule` makes IPVS choose another server for a repeated SYN whose server has weight 0.
+    `reschedule` makes IPVS choose another server for a repeated SYN whose server has weight 0, and returns
+    whether that is in force.
     """
 
     def __init__(
-        self, dataplane: str, relay: Relay, reconciler: TableReconciler, reschedule: Callable[[float], None]
+        self, dataplane: str, relay: Relay, reconciler: TableReconciler, reschedule: Callable[[float], bool]
     ) -> None:
         super().__init__(relay)
         self._dataplane = dataplane
@@ -93,6 +99,10 @@ class KernelSource(Sockets):
             POLLING, share=POLLING.share, interval=POLL_INTERVAL, max_pause=MAX_POLL_INTERVAL
         )
         self._heartbeat_sent_at = 0.0
+        self._resets = hurry.Resets()
+        self._abandoned: list[Handshake] = []  # to be written into the table
+        self._local_probes = LocalProbes()
+        self._local_waits_pace = Pace(LOCAL_WAITS, share=LOCAL_WAITS.share, interval=POLL_INTERVAL)
 
     async def keep(
         self, config: Config, members: Members, released: Collection[tuple[ForwardingMode, bytes]]
@@ -115,6 +125,10 @@ class KernelSource(Sockets):
         # The heartbeat is replaced only after the write. The old rules need the old heartbeat until then, and
         # the write can take seconds.
         await self._update_heartbeat(config, members)
+        if abandoned := self._abandoned:
+            self._abandoned = []
+            await self._table.use(partial(waiting_clients.abandon, abandoned))
+        await self._local_probes.close_if_idle()
 
     async def _rebuild_base(self, config: Config, members: Members) -> None:
         virtual_servers = [service.vs for service in members.services]
@@ -195,6 +209,38 @@ class KernelSource(Sockets):
         self._poll_pace.after(time.thread_time() - began)
         return ages
 
+    async def local_waits(self, usual_wait: Callable[[Target], float]) -> set[Target]:
+        """Return the FULLNAT targets for which a client waits longer than usual, each with its local
+        address."""
+        inputs = self._rule_inputs
+        if self._reader is None or not (
+            inputs and inputs.options.has_fullnat and self._local_waits_pace.is_due
+        ):
+            return set()
+
+        def find() -> tuple[set[Target], float]:
+            began = time.thread_time()
+            with self._open_table() as table:
+                handshakes = waiting_clients.read_handshakes(table, inputs.modes) or []
+            overdue = waiting_clients.sample_overdue(handshakes, usual_wait)
+            services = {
+                target: self._services_of(target, lambda vs: vs.has_fullnat)
+                for target in {handshake.target for handshake in overdue}
+            }
+            found = waiting_clients.find_local_addresses(overdue, services, in_ipvs=self._dataplane == IPVS)
+            return found, time.thread_time() - began
+
+        found, cost = await asyncio.to_thread(run_in, self._namespace, find)
+        self._local_waits_pace.after(cost)
+        return found
+
+    def connect(self, target: Target, rs: RealServer) -> Awaitable[Verdict]:
+        if target.source is None:
+            return super().connect(target, rs)
+        server = Endpoint(target.server, target.port)
+        mark = 1 << self._config.global_defs.mark_bit
+        return self._local_probes.connect(target.source, server, self._namespace, mark)
+
     def counts(self, target: Target) -> Counts:
         """Read the counters of one target."""
 
@@ -242,42 +288,77 @@ class KernelSource(Sockets):
         begun = read_by_target("begun") | read_by_target("others", port=bytes(4))
         return Reading(arrived, begun, read_by_target("completed"))
 
-    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+    async def move_clients(
+        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+    ) -> None:
         """Let the clients that wait for these targets get another server when they repeat their SYN.
 
-        `waited` is the seconds for which the earliest of these clients has waited.
+        `waited` is the seconds for which the earliest of these clients has waited. The Linux clients of the
+        `hurried` targets are made to repeat it at once.
         """
-        self._reschedule(waited)
-        services = {target: self._services_of(target) for target in targets if target.mode.sees_answers}
-        if services:
-            exempt = self._rule_inputs.exempt if self._rule_inputs else ()
-            delete = partial(self._delete_entries, services, exempt)
-            with short_switch_interval():
-                await asyncio.to_thread(run_in, self._namespace, delete)
+        is_rescheduled = self._reschedule(waited)
+        services = {
+            target: self._services_of(target, lambda vs: vs.redispatch)
+            for target in targets
+            if target.mode.sees_answers
+        }
+        if not services:
+            return
+        in_ipvs = self._dataplane == IPVS
+        spared = self._spared_services(services)
+        with_plain_nat = {target for target in services if self._has_plain_nat(target)}
+        hurried = {target.without_source for target in hurried if target in services and is_rescheduled}
 
-    def _services_of(self, target: Target) -> list[ServiceKey] | None:
-        """Return the services that redispatch the clients of a server, or None if they are too many.
+        def move() -> list[Handshake]:
+            with self._open_table() as table:
+                handshakes = waiting_clients.read_handshakes(table, {target.mode for target in services})
+                flows.delete(waiting_clients.find_entries(handshakes, services, spared, in_ipvs=in_ipvs))
+                if hurried and handshakes:
+                    self._resets.send(hurry.choose(table, handshakes, hurried))
+            return [handshake for handshake in handshakes or () if handshake.target in with_plain_nat]
+
+        with short_switch_interval():
+            self._abandoned += await asyncio.to_thread(run_in, self._namespace, move)
+
+    def _services_of(
+        self, target: Target, counts: Callable[[VirtualServer], bool]
+    ) -> list[ServiceKey] | None:
+        """Return those services of a target for which `counts` is true, or None if they are too many.
 
         With None, `waiting_clients` searches conntrack instead of looking up each possible connection.
         """
         keys: list[ServiceKey] = []
         for service, _ in self._members.of(target):
-            if service.vs.redispatch:
+            if counts(service.vs):
                 keys += service_keys(service.vs, self._config)
             if len(keys) >= MAX_KEYS:
                 return None
         return keys
 
-    def _delete_entries(self, services: waiting_clients.Services, exempt: Collection[ServiceKey]) -> None:
-        """Delete the conntrack entries of the waiting clients.
+    def _spared_services(self, targets: Collection[Target]) -> list[ServiceKey]:
+        """Return the services whose clients stay with these servers: those without `redispatch`, and those
+        that do not use the local address which a server cannot answer."""
+        spared = list(self._rule_inputs.exempt if self._rule_inputs else ())
+        with_source = [target for target in targets if target.source is not None]
+        if with_source:
+            moved = {service for target in targets for service, _ in self._members.of(target)}
+            sharing = {
+                service for target in with_source for service, _ in self._members.of(target.without_source)
+            }
+            spared += [key for service in sharing - moved for key in service_keys(service.vs, self._config)]
+        return spared
 
-        This opens its own socket, because the socket of `_table` may be busy with a long write.
-        """
+    def _has_plain_nat(self, target: Target) -> bool:
+        return any(not service.vs.has_fullnat for service, _ in self._members.of(target))
+
+    @contextlib.contextmanager
+    def _open_table(self) -> Iterator[NamedTable]:
+        """Open a socket for one thread, because that of `_table` may be busy with a long write."""
         reader = self._reader
         with contextlib.closing(NamedTable(CLIENTS_TABLE)) as table:
             if reader is not None:
                 table.codec = reader.codec
-            waiting_clients.delete_entries(table, services, exempt, in_ipvs=self._dataplane == IPVS)
+            yield table
 
     async def close(self) -> None:
         for opened in (self._reader, self._heartbeat):
@@ -288,6 +369,8 @@ class KernelSource(Sockets):
         self._members = Members()
         self._base = Objects()
         self._rule_inputs = None
+        self._abandoned = []
+        await self._local_probes.close()
         await self._table.close(keep_table=False)
 
 

@@ -24,7 +24,8 @@ Each `ForwardingMode` (a forwarding method with its families) has its own sets:
 |---|---|---|
 | `servers` | server | the observed servers |
 | `waiting` | target | it owes a client an answer |
-| `pending` | connection | its handshake is under way |
+| `pending` | connection | its handshake is under way; with NAT, only its first SYN sets the timeout |
+| `abandoned` | connection | the node has given up this handshake, so it cannot translate a late answer |
 | `begun`, `completed`, `refused` | target | the counters above |
 | `known` | target | counts the SYNs from `clients`, whose addresses are not forged |
 | `clients` | client's address | a server has answered it lately |
@@ -39,6 +40,7 @@ All modes share these sets:
 |---|---|
 | `running` | an element while the heartbeat arrives |
 | `services*`, `arrived_*` | the observed services, and a counter of the SYNs for each |
+| `from_linux*` | the connections that a Linux client has just begun, for `hurry` |
 | `exempt*` | the services without `redispatch` that share a server with one that has it |
 | `exempt_clients*` | their recent clients, which get all refusals |
 
@@ -76,7 +78,10 @@ ANSWERED_TIME: Final = 0.02  # for which it stays there after a completed handsh
 SWEEP_INTERVAL: Final = 0.25  # between two garbage collections of a set
 COUNT_TIME: Final = 86400  # for which an idle counter is kept
 CLIENT_TIME: Final = 60  # for which a client is known to be answered
-ACK_TIME: Final = 5  # for which the end of a handshake is awaited
+ACK_TIME: Final = 5  # for which a client's ACK is awaited after its last SYN, with DR and TUN
+ANSWER_TIME: Final = 8  # for which a server's answer is awaited after the first SYN, with NAT
+ABANDONED_TIME: Final = 130  # for which the late answers of an abandoned handshake are dropped
+HURRY_TIME: Final = 0.6  # for which a connection stays in `from_linux`
 HOLD_TIME: Final = 1.5  # for which the refusals of a connection are dropped
 PASS_TIME: Final = 8  # for which a connection is not held back a second time
 EXEMPT_TIME: Final = 0.5  # for which refusals pass after a SYN to a service without `redispatch`
@@ -93,6 +98,13 @@ NO_SYN_OR_RST: Final = (
     + rule.compare(bytes(4))
 )
 LOAD_ZERO: Final = rule.next_number(1, 0)  # a counter modulo 1, so always 0: the only key of `running`
+# Linux sends the options of a SYN in these orders. Each is a list of offsets in the TCP header, with the
+# bytes there. The first option is the maximum segment size, at offset 20.
+LINUX_OPTIONS: Final = (
+    ((24, b"\4\2\x08\x0a"), (36, b"\1\3\3")),  # SACK, timestamps, padding, window scale
+    ((12, b"\x80"), (24, b"\1\1\4\2"), (28, b"\1\3\3")),  # the same in 32 bytes, without timestamps
+)
+HAS_ONE_OPTION: Final = load(rule.payload(rule.TRANSPORT_HEADER, 12, 1)) + rule.compare(b"\x60")
 ICMP_TYPE: Final = rule.payload(rule.TRANSPORT_HEADER, 0, 1)
 ICMP_CODE: Final = rule.payload(rule.TRANSPORT_HEADER, 1, 1)
 ICMP_HEADER: Final = 8  # bytes before the quoted packet
@@ -150,7 +162,7 @@ class Options(NamedTuple):
     is_tracked: bool  # conntrack follows all services
     has_syn_proxy: bool
     redispatches: bool
-    mark: int = 1 << MARK_BIT  # of the heartbeat
+    mark: int = 1 << MARK_BIT  # of the heartbeat, and of the probes from local addresses
 
 
 def table(
@@ -170,8 +182,11 @@ def table(
     | nftables, from the SYN proxy | `output` | `leave` | `forward` |
     """
     built = Objects()
+    exempt = list(exempt)
     exemption_rules = _note_exempt_clients(built, exempt)
-    _count_arrivals(built, services, options, exemption_rules)
+    families = {mode.client_family for mode in servers if mode.sees_answers and options.redispatches}
+    after_counting = _note_linux_clients(built, families, exempt) if families else ACCEPT
+    _count_arrivals(built, services, options, exemption_rules, after_counting)
     forward = list[bytes]()
     leave = list[bytes]()
     # Segments without SYN and RST skip all rules, unless DR or TUN needs the client's ACK.
@@ -252,10 +267,37 @@ def _note_exempt_clients(built: Objects, services: Iterable[ServiceKey]) -> list
     return rules
 
 
+def _note_linux_clients(built: Objects, families: Collection[Family], exempt: Iterable[ServiceKey]) -> bytes:
+    """Add the chain that notes the SYNs of Linux clients, and return the jump to it.
+
+    It sees a SYN before its translation, and so knows the virtual address, which IPVS tells nobody.
+    """
+    rules = [
+        rule.only(kind.family, Protocol.TCP) + load(*kind.in_packet) + rule.is_in(name) + ACCEPT
+        for kind, name in add_service_sets(built, "exempt", exempt)
+    ]
+    for family in sorted(families):
+        name = f"from_linux{DIGIT[family]}"
+        connection = rule.ENDS[family]
+        built.sets[name] = Set(
+            connection, flags=EXPIRING, size=MAX_CONNECTIONS, sweep_interval=SWEEP_INTERVAL
+        )
+        note = load(*connection) + rule.add_to(name, HURRY_TIME)
+        for order in LINUX_OPTIONS:
+            has_order = b"".join(
+                load(rule.payload(rule.TRANSPORT_HEADER, offset, len(value))) + rule.compare(value)
+                for offset, value in order
+            )
+            rules.append(rule.only(family, Protocol.TCP) + has_order + note + ACCEPT)
+    built.chains["note_linux"] = Chain((*rules, ACCEPT))
+    return rule.jump("note_linux")
+
+
 def _count_arrivals(
-    built: Objects, services: Iterable[ServiceKey], options: Options, rules: list[bytes]
+    built: Objects, services: Iterable[ServiceKey], options: Options, rules: list[bytes], verdict: bytes
 ) -> None:
-    """Add the chains that count the SYNs for each service. The counting is appended to `rules`."""
+    """Add the chains that count the SYNs for each service. The counting is appended to `rules`, and ends with
+    the `verdict`."""
     if options.has_syn_proxy:
         # Skip a SYN that the proxy will answer with a cookie, since it goes to no server.
         rules.append(rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT)
@@ -264,7 +306,7 @@ def _count_arrivals(
         counters = f"arrived_{kind.name}"
         built.sets[counters] = Set(kind.in_packet, flags=EXPIRING)
         count = key + rule.count_in(counters, COUNT_TIME)
-        rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(name) + count + ACCEPT)
+        rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(name) + count + verdict)
     built.chains["arrived"] = Chain((*rules, ACCEPT))
     # ARRIVED_TRACKED has the type `nat`: it sees only a connection's first packet, but needs conntrack.
     hook = Hooks.ARRIVED_TRACKED if options.is_tracked else Hooks.ARRIVED
@@ -325,13 +367,28 @@ class _ModeRules:
             # Skip this node's own connections: their answers are not forwarded, so the rules would never see
             # them. With TUN the test would skip every packet, because the outer source is this node.
             rules.for_connection.append(rule.FROM_THIS_HOST + ACCEPT)
+        if hook != RequestChain.FORWARD and self._mode.sees_answers and self._options.has_fullnat:
+            # Skip the probes from local addresses. Other programs may use the mark for clients' packets,
+            # whose SYNs usually have more options.
+            rules.for_connection.append(
+                rule.has_bits(rule.MARK, self._options.mark) + HAS_ONE_OPTION + ACCEPT
+            )
         if waits:
             rules.for_target.append(self._mark_waiting(packet.target, WAIT_TIME))
             pending = self._declare_set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
-            rules.for_connection.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
+            await_end = (
+                rule.add_to(pending, ANSWER_TIME)
+                if self._mode.sees_answers
+                else rule.keep_in(pending, ACK_TIME)
+            )
+            rules.for_connection.append(load(*connection) + await_end)
         if counts:
             rules.for_target.append(self._count_syn(packet))
         holds_refusals_back = self._mode.sees_answers and self._options.redispatches
+        if holds_refusals_back and self._options.in_ipvs:
+            # The client has got this server again, so its answer will be translated.
+            abandoned = self._declare_set("abandoned", connection, MAX_CONNECTIONS)
+            rules.for_connection.append(load(*connection) + rule.delete_from(abandoned))
         sees_proxied_syns = hook == RequestChain.OUTPUT and self._options.has_syn_proxy
         if holds_refusals_back and sees_proxied_syns:
             # The SYN proxy never repeats its SYN, so a refusal of that SYN must pass. Such a SYN is
@@ -365,9 +422,29 @@ class _ModeRules:
         server, server_port, client, client_port = rule.ENDS[family]
         packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
         done = b"".join(self._complete_handshake(packet)) + self._note_known_client(client)
+        if self._options.redispatches:
+            yield packet.has_flags(SYN | ACK) + self._drop_late_answer(packet, done)
         yield packet.has_flags(SYN | ACK) + done + ACCEPT
         yield from self._refusals_by_reset(packet)
         yield from self._refusals_by_icmp(family)
+
+    def _drop_late_answer(self, packet: Packet, complete: bytes) -> bytes:
+        """Return the end of a rule that drops a SYN-ACK which would leave with the server's own address.
+
+        With `redispatch` the node forgets an unanswered SYN early, and then cannot translate its answer. The
+        daemon enters the handshakes that it gives up into `abandoned`. The nftables dataplane also gives up
+        by itself, and there conntrack finds the answer invalid. An invalid SYN-ACK that is in neither set may
+        belong to another program, whose SYN has taken another way, so it passes.
+        """
+        self._declare_set("abandoned", packet.connection, MAX_CONNECTIONS)
+        drop_abandoned = self._is_in("abandoned", packet.connection) + rule.DROP
+        if self._options.in_ipvs:
+            return drop_abandoned
+        # The server will repeat its answer, so the handshake moves from `pending` to `abandoned`.
+        is_pending = self._is_in("pending", packet.connection)
+        abandon = is_pending + self._add_to("abandoned", packet.connection, ABANDONED_TIME)
+        rules = [abandon, complete, drop_abandoned]
+        return rule.has_bits(rule.STATE, rule.STATE_INVALID) + self._jump_to_new_chain("late", packet, rules)
 
     def _refusals_by_reset(self, packet: Packet) -> Iterator[bytes]:
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).

@@ -6,7 +6,7 @@ server's reset or ICMP error in answer to a SYN.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import NamedTuple, Protocol
 
 from keepalive_py.config.model import Config, RealServer
@@ -51,6 +51,12 @@ class Source(Protocol):
     async def waiting(self) -> Mapping[Target, float]:
         """Wait for the next poll. Return the targets that owe an answer, with the age of their last SYN."""
 
+    async def local_waits(self, usual_wait: Callable[[Target], float]) -> Collection[Target]:
+        """Return the FULLNAT targets for which a client waits longer than usual.
+
+        Each has the local address of that client as its source.
+        """
+
     def counts(self, target: Target) -> Counts: ...
 
     def read_all(self) -> Reading:
@@ -62,10 +68,13 @@ class Source(Protocol):
     def connect(self, target: Target, rs: RealServer) -> Awaitable[Verdict]:
         """Connect as a client would, without a timeout. Raises nothing."""
 
-    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+    async def move_clients(
+        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+    ) -> None:
         """Let the next SYN of each client that waits for these targets be scheduled anew.
 
-        `waited` is the seconds for which the earliest of these clients has waited.
+        `waited` is the seconds for which the earliest of these clients has waited. The clients of the
+        `hurried` targets may be made to send that SYN at once.
         """
 
     async def close(self) -> None: ...

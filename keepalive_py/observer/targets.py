@@ -28,6 +28,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.model import (
     Config,
     Forwarding,
+    LocalAddressGroup,
     RealServer,
     Tunnel,
     TunnelChecksum,
@@ -80,10 +81,14 @@ class Target(NamedTuple):
 
         NAT, FULLNAT:  server's address | port | 2 zero bytes
         DR, TUN:       server's address | virtual address | port | 2 zero bytes
+
+    With a `source`, which is a local address of FULLNAT, the target is the server as it answers that address.
+    Such a target belongs only to the services with that local address, and has no counters.
     """
 
     mode: ForwardingMode
     key: bytes
+    source: Address | None = None
 
     def __hash__(self) -> int:
         # The mode is left out, because hashing it takes ten times as long as hashing the key.
@@ -106,6 +111,10 @@ class Target(NamedTuple):
     def port(self) -> int:
         return int.from_bytes(self.key[PORT])
 
+    @property
+    def without_source(self) -> Target:
+        return Target(self.mode, self.key)
+
     def for_server(self, rs: RealServer, fallback: Address | None) -> Target | None:
         """Return the target at which another server of the pool, `rs`, would get the same clients.
 
@@ -115,7 +124,10 @@ class Target(NamedTuple):
         mode = mode_of(rs, self.mode.client_family)
         virtual = self.virtual or fallback
         if mode.sees_answers:
-            return Target(mode, encode_endpoint(rs.endpoint.address, rs.endpoint.port or self.port))
+            key = encode_endpoint(rs.endpoint.address, rs.endpoint.port or self.port)
+            return Target(mode, key, self.source)
+        if self.source is not None:
+            return None
         # `rs` uses DR or TUN, so it needs the port that clients use. This target has that port if it is DR or
         # TUN too. With NAT its port may be translated (80 to 8080), so the port of `rs` is taken.
         port = self.port if self.virtual else rs.endpoint.port
@@ -162,11 +174,15 @@ def names_of(service: ServiceState, rs: RealServer) -> Iterator[tuple[Forwarding
 class Members:
     """An index of the servers of the observed services, by mode and name.
 
-    A name leads to several `ServerState` objects if several services use the same server.
+    A name leads to several `ServerState` objects if several services use the same server. `groups` has the
+    local addresses of FULLNAT.
     """
 
-    def __init__(self, services: Iterable[ServiceState] = ()) -> None:
+    def __init__(
+        self, services: Iterable[ServiceState] = (), groups: Mapping[str, LocalAddressGroup] | None = None
+    ) -> None:
         self.services = [service for service in services if service.vs.observe_clients]
+        self._groups = groups or {}
         self.by_mode: dict[ForwardingMode, dict[bytes, tuple[ServerState, ...]]] = {}
         for service in self.services:
             self._add(service)
@@ -185,7 +201,7 @@ class Members:
         `former` has the previous configuration of each of these services. The result is a copy, because other
         threads may be reading this index.
         """
-        members = Members()
+        members = Members(groups=self._groups)
         members.services = self.services
         members.by_mode = {mode: names.copy() for mode, names in self.by_mode.items()}
         for service, vs in former.items():
@@ -216,11 +232,18 @@ class Members:
         names = self.by_mode.get(target.mode, {})
         address = target.key[: LENGTH[target.mode.server_family]]
         virtual = target.virtual
-        return [
+        found = [
             (server.service, server)
             for server in names.get(address + target.key[PADDED_PORT], ()) + names.get(address, ())
             if server.service is not None and (virtual is None or _serves(server.service, virtual))
         ]
+        if target.source is None:
+            return found
+        return [(service, server) for service, server in found if self._uses(service.vs, target.source)]
+
+    def _uses(self, vs: VirtualServer, local: Address) -> bool:
+        group = self._groups.get(vs.local_address_group or "")
+        return vs.has_fullnat and group is not None and any(local in line for line in group.addresses)
 
     def hosts(self) -> set[bytes]:
         hosts = set[bytes]()
@@ -231,6 +254,8 @@ class Members:
 
     def others_on_host(self, target: Target) -> list[Target]:
         """Return the other targets of its host, as far as the file names their ports and addresses."""
+        if target.source is not None:
+            return []
         mode = target.mode
         host = target.host
         keys = set[bytes]()

@@ -11,6 +11,8 @@ The detector does no I/O of its own. Each call gets an empty `Step`, into which 
 2. `_on_result` passes on the failed probes. The step has the `events` of the server's ejection, and `moves`.
 3. With `redispatch`, `_move_clients` lets the next SYN of each waiting client go to another server.
 
+`_find_local_waits` reports the FULLNAT clients that wait although their server passes the probe.
+
 `Members` is the index from targets to servers. A target is *stuck* if it fails and still gets clients.
 An *examination* is the series of probes that decides on an ejection. A target that passes the probes but
 serves no client gets a *timed* ejection, because no probe can tell when it has recovered.
@@ -25,14 +27,16 @@ import random
 from collections.abc import Awaitable, Callable, Container, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from keepalive_py.config.model import VirtualServer
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
 from keepalive_py.health.service_state import ServerState, ServiceState
-from keepalive_py.health.verdict import Reason, Unknown, Verdict
+from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.net import Address
 from keepalive_py.observer.detector import FailureDetector, Step
 from keepalive_py.observer.probe import Prober
-from keepalive_py.observer.source import Source
+from keepalive_py.observer.source import Counts, Source
 from keepalive_py.observer.targets import Members, Target
 from keepalive_py.problem import Problem
 from keepalive_py.system import log, registry
@@ -42,6 +46,9 @@ from keepalive_py.system.tasks import cancel_and_wait
 PROBLEM_TIME: Final = 10.0  # s for which the status shows that a probe could not be made
 # If clients wait for so many failing targets at once, a busy period begins: routine jobs skip their runs.
 BUSY_TARGETS: Final = 10
+# Seconds between two looks at the waiting FULLNAT clients. The polls miss those whose server keeps answering
+# the clients of another local address.
+LOCAL_WAITS_INTERVAL: Final = 0.5
 UNEXAMINED: Final = Problem(
     "clients_unobserved",
     "cannot examine a server whose clients may fail",
@@ -57,24 +64,27 @@ class Pools(NamedTuple):
     on_change: Callable[[Sequence[ServiceState], Sequence[Event]], None]
     wait_synced: Callable[[], Awaitable[None]]  # waits until the changes are in the kernel's table
     check_again: Callable[[ServerState], None] = lambda server: None  # repeats its failing health checks
+    # Whether the servers' answers to a local address of a service should reach this node now.
+    gets_answers: Callable[[VirtualServer, Address], bool] = lambda vs, local: True
 
 
 class Watch:
     """Connects the detector with the kernel, the prober and the pools.
 
-    Call `configure` first and after each reload, `poll` in a loop, and `close` last. `on_stuck` is called
-    when the result of `find_stuck` changes.
+    Call `configure` first and after each reload, `poll` in a loop, and `close` last. `update_rules` is
+    called when the result of `find_stuck` changes, and after clients were moved.
     """
 
-    def __init__(self, source: Source, pools: Pools, on_stuck: Callable[[], None]) -> None:
+    def __init__(self, source: Source, pools: Pools, update_rules: Callable[[], None]) -> None:
         self._source = source
         self._pools = pools
-        self._on_stuck = on_stuck
+        self._update_rules = update_rules
         # The fixed seed makes the detector's choices reproducible in tests.
         self._detector = FailureDetector(random.Random(0).sample)
         self._prober = Prober(source, self._on_result)
         self._probe_errors = Condition()  # shows UNEXAMINED in the status
         self._move_loop = Condition()  # runs `_move_clients` when woken, and shows UNMOVED if that fails
+        self._local_waits_loop = Condition()
         self._pending_moves: dict[Target, float] = {}  # with the time since which clients wait
 
     @property
@@ -92,6 +102,9 @@ class Watch:
         is_starting = not self.members.services
         if is_starting:
             self._move_loop.start(self._move_clients, UNMOVED, is_due=False)
+            self._local_waits_loop.start(
+                self._find_local_waits, UNEXAMINED, every=LOCAL_WAITS_INTERVAL, is_due=False
+            )
         self._detector.sees_all_answers = sees_all_answers
         self._restart_detector(members, unchanged=unchanged)
 
@@ -100,6 +113,7 @@ class Watch:
             self._detector.change_members(step, members)
 
     async def close(self) -> None:
+        await self._local_waits_loop.end()
         await cancel_and_wait(self._prober.cancel())
         await self._move_loop.end()
         self._probe_errors.forget()
@@ -118,6 +132,26 @@ class Watch:
         }
         with self._step() as step:
             self._detector.on_poll(step, waiting)
+
+    async def _find_local_waits(self) -> None:
+        now = asyncio.get_running_loop().time()
+        targets = await self._source.local_waits(functools.partial(self._detector.usual_wait, now=now))
+        overload = registry.current().overload
+        suspects = [
+            target
+            for target in targets
+            if self._can_hear(target) and not overload.concerns(target.host, target.port)
+        ]
+        if suspects:
+            with self._step() as step:
+                self._detector.on_local_waits(step, suspects)
+
+    def _can_hear(self, target: Target) -> bool:
+        """Return whether an answer to the target's source would reach this node."""
+        local = target.source
+        return local is None or any(
+            self._pools.gets_answers(service.vs, local) for service, _ in self.members.of(target)
+        )
 
     def find_stuck(self) -> list[tuple[ServiceState, ServerState, Reason]]:
         """Return the servers that fail and still get clients."""
@@ -141,6 +175,10 @@ class Watch:
     def _on_result(self, target: Target, verdict: Verdict, took: float) -> None:
         if isinstance(verdict, Unknown):
             self._probe_errors.report(replace(UNEXAMINED, evidence=verdict.detail), lasts=PROBLEM_TIME)
+        elif isinstance(verdict, Failed) and not self._can_hear(target):
+            verdict = Unknown(Reason.LOCAL_ERROR, "the local address is routed to another node")
+        elif isinstance(verdict, Passed) and self._detector.is_awaited(target):
+            self._local_waits_loop.wake()
         with log.guard("the observer of clients"):
             try:
                 with self._step() as step:
@@ -160,14 +198,17 @@ class Watch:
         The decisions are carried out even if the call raises, as when a counter cannot be read: the detector
         has already changed the state of the servers that it has decided on.
         """
-        step = Step(asyncio.get_running_loop().time(), functools.cache(self._source.counts))
+        step = Step(asyncio.get_running_loop().time(), functools.cache(self._counts))
         stuck_before = set(self._detector.stuck)
         try:
             yield step
         finally:
             self._carry_out(step)
             if stuck_before != self._detector.stuck.keys():
-                self._on_stuck()
+                self._update_rules()
+
+    def _counts(self, target: Target) -> Counts:
+        return self._source.counts(target) if target.source is None else Counts()
 
     def _carry_out(self, step: Step) -> None:
         if step.events:
@@ -192,5 +233,7 @@ class Watch:
         self._pending_moves = {}
         if moves:
             await self._pools.wait_synced()
-            longest_wait = asyncio.get_running_loop().time() - min(moves.values())
-            await self._source.move_clients(moves, longest_wait)
+            now = asyncio.get_running_loop().time()
+            hurried = self._detector.with_trusted_pools(moves, self._pending_moves, now)
+            await self._source.move_clients(moves, now - min(moves.values()), hurried)
+            self._update_rules()

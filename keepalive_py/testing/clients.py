@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from keepalive_py.config.model import Config, RealServer
@@ -87,6 +87,10 @@ class SimulatedClients:
                 if weight:
                     yield _observer_target(service, server.rs, virtual_addresses), server.rs.endpoint
 
+    async def local_waits(self, usual_wait: Callable[[Target], float]) -> list[Target]:
+        """Return nothing: a simulated server treats all addresses alike."""
+        return []
+
     def counts(self, target: Target) -> Counts:
         return Counts(self._begun[target], self._completed[target])
 
@@ -104,7 +108,9 @@ class SimulatedClients:
             await asyncio.Event().wait()
         return PASSED if fault is None else Failed(fault)
 
-    async def move_clients(self, targets: Collection[Target], waited: float) -> None:
+    async def move_clients(
+        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+    ) -> None:
         """Do nothing: the simulated table has no connections."""
 
     async def close(self) -> None:

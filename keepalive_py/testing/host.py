@@ -287,7 +287,7 @@ class SimulatedHost(Host):
         capabilities: Capabilities,
         relay: Relay,
         tables: TableReconciler,
-        reschedule: Callable[[float], None],
+        reschedule: Callable[[float], bool],
     ) -> SimulatedClients:
         return self.clients
 

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import math
 import socket
 import struct
 import time
@@ -28,19 +29,20 @@ RULES = {
 
 
 class Result(NamedTuple):
-    """`answer` is the name of the server or of the error."""
+    """`answer` is the name of the server or of the error. `took` is the time to connect."""
 
     began: float
     took: float
     answer: str
+    answered_after: float = math.inf
 
     @property
     def has_failed(self):
         return not self.answer.startswith("rs")
 
 
-def set_rules(host, *rules, hook="prerouting"):
-    text = "\n".join((f"type filter hook {hook} priority 0", *rules))
+def set_rules(host, *rules, hook="prerouting", priority=0):
+    text = "\n".join((f"type filter hook {hook} priority {priority}", *rules))
     table = f"table inet own\ndelete table inet own\ntable inet own {{\nchain c {{\n{text}\n}}\n}}\n"
     host.output(["nft", "-f", "-"], stdin=table)
 
@@ -144,7 +146,8 @@ class Pool:
                     await loop.sock_connect(client, (VIP[self.version], port))
                     took = time.monotonic() - began
                     client.send(b"?")
-                    return Result(began, took, (await loop.sock_recv(client, 99)).decode())
+                    answer = (await loop.sock_recv(client, 99)).decode()
+                    return Result(began, took, answer, time.monotonic() - began)
             except OSError as error:
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 return Result(began, took, type(error).__name__)

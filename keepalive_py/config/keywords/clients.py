@@ -46,7 +46,8 @@ class ClientKeywords:
         default=False,
         since="ours",
         doc="Act as observe_clients does, and also send the next SYN of a client whose handshake failed to "
-        "another server. In global_defs, the keyword sets the default for all virtual servers.",
+        "another server. With NAT and FULLNAT, Linux clients are made to send that SYN at once. In "
+        "global_defs, the keyword sets the default for all virtual servers.",
     )
     check_via_service: bool = keyword(
         "check_via_service",

@@ -287,11 +287,12 @@ class FlowExpiry(Component):
 
     # ------------------------------------------------------------ moving pending handshakes
 
-    def reschedule_syns(self, waited: float) -> None:
+    def reschedule_syns(self, waited: float) -> bool:
         """Let IPVS choose another server for a repeated SYN whose server has weight 0.
 
         `expire_nodest_conn` has this effect too, so it is turned on until the client has repeated its SYN.
-        `waited` is the number of seconds that the client has waited so far.
+        `waited` is the number of seconds that the client has waited so far. Return whether a SYN that came
+        now would get another server.
         """
 
         def end() -> None:
@@ -305,6 +306,9 @@ class FlowExpiry(Component):
             self._reschedule_timer.cancel()
         self._reschedule_timer = loop.call_at(until, end)
         self._set_sysctls()
+        return not self._uses_ipvs or (
+            EXPIRE_CONNECTIONS in self._needed_sysctls() and not any(self.problems())
+        )
 
     @contextlib.contextmanager
     def around_write(self, steps: Sequence[Step]) -> Iterator[None]:

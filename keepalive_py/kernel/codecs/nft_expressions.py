@@ -375,6 +375,12 @@ def keep_in(name: str, seconds: float, data: int | None = None) -> bytes:
     return expression("dynset", set=name, op=UPDATE, sreg_key=REGISTER, sreg_data=data, timeout=timeout)
 
 
+def add_to(name: str, seconds: float) -> bytes:
+    """Like `keep_in`, but leave an existing element as it is. Its time left then tells when it was added."""
+    timeout = round(seconds * 1000).to_bytes(8)
+    return expression("dynset", set=name, op=ADD, sreg_key=REGISTER, timeout=timeout)
+
+
 def delete_from(name: str) -> bytes:
     return expression("dynset", set=name, op=DELETE, sreg_key=REGISTER)
 

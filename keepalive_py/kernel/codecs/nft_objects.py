@@ -232,6 +232,11 @@ class TableCodec:
         ]
         return self._element_messages(nft.NEW_ELEMENT, name, items)
 
+    def add_for(self, name: str, keys: Iterable[bytes], seconds: int) -> Iterator[bytes]:
+        """Encode elements of a set that expire after so many seconds."""
+        items = [_element(key, b"", timeout=(seconds * 1000).to_bytes(8)) for key in keys]
+        return self._element_messages(nft.NEW_ELEMENT, name, items)
+
     def add_counters(self, name: str, counters: Mapping[bytes, Sequence[int]]) -> Iterator[bytes]:
         """Encode elements of a set with their packets and bytes."""
         items = []

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 
 from keepalive_py.kernel.codecs import nftables as nft
-from keepalive_py.kernel.codecs.nft_expressions import DELETE, NETWORK_HEADER, REGISTER, length_of
+from keepalive_py.kernel.codecs.nft_expressions import ADD, DELETE, NETWORK_HEADER, REGISTER, length_of
 from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Objects
 from keepalive_py.kernel.codecs.nftables import number_in, text_of, value_in
 from keepalive_py.wire.probes import ip_packet
@@ -40,6 +40,7 @@ class Packet:
     interface: int = ETHERNET
     next_hop: str = "0.0.0.0"
     is_from_this_host: bool = False
+    connection_state: int = 0
     connection_status: int = 0
     connection_mark: int = 0
 
@@ -161,7 +162,11 @@ class Table:
         return end <= len(self._packet.data) and self._load(fields, self._packet.data[start:end])
 
     def _ct(self, fields):
-        values = {2: self._packet.connection_status, 3: self._packet.connection_mark}
+        values = {
+            0: self._packet.connection_state,
+            2: self._packet.connection_status,
+            3: self._packet.connection_mark,
+        }
         return self._load(fields, struct.pack("=I", values[number_in(fields, "key")]))
 
     def _rt(self, fields):
@@ -201,8 +206,10 @@ class Table:
             return elements.pop(key, None) is not None
         if key not in elements and len(elements) >= self.objects.sets[name].size:
             return False
+        is_renewed = key not in elements or number_in(fields, "op") != ADD
         element = elements.setdefault(key, Element(self.now))
-        element.ends_at = self.now + number_in(fields, "timeout") / 1000
+        if is_renewed:
+            element.ends_at = self.now + number_in(fields, "timeout") / 1000
         element.packets += "expr" in fields
         return True
 

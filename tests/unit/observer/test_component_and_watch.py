@@ -78,6 +78,9 @@ class Node:
         )
         return {Target(mode, name): 0.0 for mode, name in names if name[3] in self.failing}
 
+    async def local_waits(self, _usual_wait):
+        return []
+
     def counts(self, _target):
         if self.error:
             raise self.error
@@ -95,7 +98,7 @@ class Node:
         await asyncio.sleep(0.01)
         return self.failing.get(target.host[3], PASSED)
 
-    async def move_clients(self, targets, waited):
+    async def move_clients(self, targets, waited, _hurried):
         self.moves.append(([target.host[3] for target in targets], round(waited, 3)))
 
 

@@ -95,6 +95,9 @@ class Network:
         ages = {target: self.loop.time() - at for target, at in self.asked_at.items()}
         return {target: age for target, age in ages.items() if age < rules.WAIT_TIME}
 
+    async def local_waits(self, _usual_wait):
+        return []
+
     def counts(self, target):
         return Counts(
             **self.counted[target], idle=self.loop.time() - self.completed_at.get(target, -math.inf)

@@ -187,14 +187,14 @@ async def test_a_server_is_waited_for_until_it_answers(nat):
     assert nat.source.counts(nat.target()).idle == pytest.approx(7)
 
 
-async def test_a_syn_is_a_suspicion_until_after_its_repetition_and_can_be_answered_for_five_seconds(nat):
+async def test_a_syn_is_a_suspicion_until_after_its_repetition_and_can_be_answered_for_eight_seconds(nat):
     nat.request(port=1)
     nat.request(port=2)
     nat.table.now += 1.35
     assert await nat.source.waiting() == {nat.target(): pytest.approx(1.4)}
     nat.table.now += 0.1
     assert await nat.source.waiting() == {}
-    nat.table.now += 3.3
+    nat.table.now += 6.3
     nat.answer(SYN | ACK, port=1)
     nat.table.now += 0.3
     nat.answer(SYN | ACK, port=2)
@@ -463,10 +463,12 @@ async def test_the_packets_of_dpvs_cannot_be_observed(node):
 async def test_only_the_clients_of_nat_with_redispatch_lose_their_entries_of_conntrack(node, monkeypatch):
     deletions = []
 
-    def delete_entries(table, services, exempt, *, in_ipvs):
+    def find_entries(handshakes, services, exempt, *, in_ipvs):
         deletions.append(({target: list(map(str, keys)) for target, keys in services.items()}, exempt))
+        return []
 
-    monkeypatch.setattr(kernel_source.waiting_clients, "delete_entries", delete_entries)
+    monkeypatch.setattr(kernel_source.waiting_clients, "find_entries", find_entries)
+    monkeypatch.setattr(kernel_source.flows, "delete", list)
     await node.start(service("redispatch") + service(head="192.0.2.2 80") + service(head="fwmark 7"))
     direct = Target(node.mode._replace(method=Forwarding.DR), bytes(12))
     await node.source.move_clients([direct], 0.25)

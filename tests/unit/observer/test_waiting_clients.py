@@ -22,7 +22,9 @@ def service(port):
 
 def attempts(keys, pending):
     elements = {encode_endpoint(CLIENT, port) + encode_endpoint(server, 8080) for port, server in pending}
-    return waiting_clients.find_attempts(SimpleNamespace(keys=lambda name: elements), {TARGET: keys})
+    table = SimpleNamespace(expirations=lambda name: [(element, 1000) for element in elements])
+    handshakes = waiting_clients.read_handshakes(table, [TARGET.mode])
+    return None if handshakes is None else waiting_clients.find_attempts(handshakes, {TARGET: keys})
 
 
 def test_each_waiting_client_is_looked_up_in_each_service_of_its_server():
