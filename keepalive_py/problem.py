@@ -7,6 +7,8 @@ field `where`: a service, a server, an instance or a file.
 from __future__ import annotations
 
 import enum
+import re
+import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
@@ -22,6 +24,9 @@ MORE_PLACES_MARKER: Final = " and "
 # The `where` of a real server reads "SERVER of SERVICE". The service is parsed from that text to decide which
 # team sees the problem. Do not change the wording.
 SERVICE_MARKER: Final = " of "
+# In a remedy: the beginning of a command that acts on the network namespace in which it runs. The size of
+# conntrack can be set only in the host's namespace.
+NETWORK_COMMAND: Final = r"(^|`|: )(?=(ip|nft|ip6?tables|sysctl|tcpdump) (?!netns|-w \S*nf_conntrack_max))"
 
 
 class Severity(str, enum.Enum):  # noqa: UP042  # JSON needs `str`, and programs may rely on Enum's text
@@ -87,6 +92,22 @@ class Problem:
         )
         severity = next((level for level in Severity if level.value == row.get("severity")), Severity.WARNING)
         return cls(kind, what, where, evidence, remedy, severity)
+
+    def in_namespace(self, name: str | None) -> Problem:
+        """Return the problem with the commands of its remedy directed into a namespace of ip-netns(8).
+
+        The operator types them in the host's own namespace, where they would change the wrong network.
+        Commands for a server stay as they are.
+        """
+        if not name or "/" in name:
+            return self
+        prefix = f"ip netns exec {shlex.quote(name)} "
+        parts = []
+        is_here = True
+        for part in self.remedy.split("; "):
+            is_here = part.startswith("or here") or (is_here and "on the server" not in part)
+            parts.append(re.sub(NETWORK_COMMAND, lambda found: found[1] + prefix, part) if is_here else part)
+        return replace(self, remedy="; ".join(parts))
 
     def unless_expected(self, expected: Iterable[Sequence[str]]) -> Problem:
         """Return the problem as a note if the operator has declared it expected, and otherwise unchanged.

@@ -145,7 +145,7 @@ class Assembly:
         class, or an attribute of it is set once the later part exists.
         """
         running = reloader.running
-        self.components = Components(config=lambda: running.config)
+        self.components = Components(config=lambda: running.config, namespace=reloader.options.namespace)
         self.is_started = False
         self._basic = basic
         self._libraries = Deferred()  # runs the import of LIBRARIES once OpenSSL can get random numbers

@@ -43,9 +43,13 @@ class Components:
     succeeds.
     """
 
-    def __init__(self, *components: Component, config: Callable[[], Config] = Config) -> None:
-        """`config` returns the running configuration, whose `expected_problem` lines `problems` applies."""
+    def __init__(
+        self, *components: Component, config: Callable[[], Config] = Config, namespace: str | None = None
+    ) -> None:
+        """`config` returns the running configuration, whose `expected_problem` lines `problems` applies.
+        `namespace` is the network namespace on the daemon's command line."""
         self._config = config
+        self._namespace = namespace
         self._components = list(components)
         # The daemon's present problems, by owner. `hold(owner, problems)` replaces those of one owner.
         self._registry = registry.current()
@@ -165,8 +169,16 @@ class Components:
         # `merged` joins the problems that differ only in location and evidence.
         problems += merged(problem for problem in self._registry.problems() if problem not in listed)
         expected = self._config().global_defs.expected_problems
-        problems = [problem.unless_expected(expected) for problem in problems]
+        problems = [self._in_its_namespace(problem).unless_expected(expected) for problem in problems]
         return sorted(problems, key=lambda problem: problem.severity.rank)
+
+    def _in_its_namespace(self, problem: Problem) -> Problem:
+        """The commands of remedies concern the namespace of the table, except for the sysctls of VRRP."""
+        settings = self._config().global_defs
+        is_of_table = problem.kind != "sysctl_not_set" or problem.where.startswith("net.ipv4.vs.")
+        if is_of_table and settings.net_namespace_ipvs is not None:
+            return problem.in_namespace(settings.net_namespace_ipvs)
+        return problem.in_namespace(self._namespace or settings.net_namespace)
 
     async def release(self, *, keep_table: bool) -> None:
         """Release in reverse order: the control API goes first, so that no request arrives during the

@@ -1,11 +1,12 @@
 """The daemon's own diagnosis: cheap, periodic examinations of whether this node can serve.
 
-It reports problems, and tells the node which addresses to give up because it cannot forward them. Four
+It reports problems, and tells the node which addresses to give up because it cannot forward them. Five
 monitors repeat, each at its own pace:
 
 - "forwarding": the kernel's forwarding, default routes and refused changes (`blockers`);
 - "DPVS": whether DPVS runs (`dpvs_watch`);
 - "connections": a sample of connections, for stuck handshakes and refusing servers;
+- "FTP": whether a helper translates the data connections of FTP services (`ftp`);
 - "network": addresses, routes and the firewall (`node_checks`), for one batch of services at a time.
 
 A *blocker* is a cause that certainly keeps the node from forwarding a service. "forwarding" reads the
@@ -25,6 +26,7 @@ import os
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from functools import cache, partial
 from ipaddress import ip_address
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, cast
@@ -35,7 +37,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.access.policy import Policies
-from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
+from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, is_forwarding_off
 from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
@@ -50,6 +52,7 @@ from keepalive_py.diagnosis.default_routes import (
 from keepalive_py.diagnosis.differences import DefeatedRules
 from keepalive_py.diagnosis.dpvs_watch import DpvsWatch
 from keepalive_py.diagnosis.expired_syns import ExpiredSyns
+from keepalive_py.diagnosis.ftp import ftp_problems, ftp_services
 from keepalive_py.diagnosis.half_open import (
     MIN_STUCK,
     UNPROVEN,
@@ -225,6 +228,7 @@ class Diagnosis(Component):
             is_first = self._dpvs is None  # its process must be known before an address depends on it
             self._dpvs = self._dpvs or DpvsWatch(cast("DpvsDataplane", self._dataplane), self._writer)
             await self._repeat("DPVS", self._watch_dpvs, INTERVAL, awaits_first_run=is_first)
+        await self._start_ftp_monitor(config)
         if is_kernel:
             await self._repeat("connections", self._watch_connections, INTERVAL)
             await self._repeat(
@@ -236,6 +240,22 @@ class Diagnosis(Component):
             )
             has_batches = len(config.virtual_servers) > BATCH_SIZE
             self._paces["network"].share = BATCHED_CPU_SHARE if has_batches else CPU_SHARE
+
+    async def _start_ftp_monitor(self, config: Config) -> None:
+        services = [] if self._fallback_reason else ftp_services(config)
+        if services:
+            watch = partial(self._watch_ftp, services)
+            await self._repeat("FTP", watch, INSPECTION_INTERVAL, awaits_first_run=True)
+        elif "FTP" in self._monitors:
+            self._monitors["FTP"].forget()
+            self._problems["FTP"].forget()
+
+    async def _watch_ftp(self, services: list[Service]) -> float:
+        problems, cost = await self._in_thread(
+            partial(ftp_problems, self._config, services, self._dataplane.name)
+        )
+        self._set_problems("FTP", problems)
+        return cost
 
     async def follow_pools(self, change: PoolChange) -> None:
         """Continue the monitors where they are. They reach the new servers in their normal order."""
@@ -560,6 +580,7 @@ def _forwarding_problems(
     cut_off_services: Iterable[_CutOffService], managed: ManagedAddresses, faults: HostFaults
 ) -> Iterator[Problem]:
     """Yield "forwarding is off" for each service that certainly suffers, or whose family loses packets."""
+    command_for = cache(forwarding_command)
     for service, clients_fail in cut_off_services:
         listener = (
             None if service.address is None else blockers.local_program_at(service.address, managed, faults)
@@ -570,7 +591,8 @@ def _forwarding_problems(
         is_certain = clients_fail and not may_be_unused
         has_dropped_packets = service.key.family not in faults.families_without_drops
         if is_certain or has_dropped_packets:
-            yield blockers.forwarding_problem(service, is_certain=is_certain)
+            problem = blockers.forwarding_problem(service, is_certain=is_certain)
+            yield replace(problem, remedy=command_for(service.key.family))
 
 
 def _inspect(config: Config, start: int, dataplane: str, served: Collection[str] = ()) -> list[Problem]:
@@ -636,7 +658,7 @@ def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:
         f"{len(stuck)} connections to {names} wait for their handshake, and no newer one was seen to complete"
     )
     remedy = (
-        "unless they are from false addresses, a server is down, or it or this node lacks the route back, "
-        "to the clients or to FULLNAT's local addresses: keepalive-ctl doctor --wait 30 tells which"
+        "the cause is unknown; keepalive-ctl doctor --wait 30 looks for false addresses, a server that is "
+        "down, and a lacking route back, to the clients or to FULLNAT's local addresses"
     )
     return Problem("half_open", "connections stay half open", str(key), evidence, remedy)

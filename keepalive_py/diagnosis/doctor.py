@@ -558,6 +558,7 @@ class Doctor:
         served = {client for client, _ in self._clients_of(service, proven)}
         stuck = self._clients_of(service, half_open)
         new = set(self._clients_of(service, self._history.new.values()))
+        has_new_client = bool(new)
         if self._client:
             new = {(client, server) for client, server in new if client == self._client}
         return Evidence(
@@ -566,6 +567,7 @@ class Doctor:
             stuck=stuck if len(stuck) >= MIN_STUCK else (),
             is_client_named=self._client is not None,
             new=new,
+            has_new_client=has_new_client,
         )
 
     def _add_unobserved_steps(self, service: Service, report: Report) -> None:

@@ -21,6 +21,7 @@ The rules:
 
 - A finding is critical only if clients fail: a watched connection has failed, connections are stuck, or the
   node certainly forwards none.
+- A packet that was lost for an unknown reason is only a warning if any client of the service is served.
 - A connection that completes refutes the inferred findings about its server and its path.
 - A client that is denied while others are served is only a warning, unless it is named with `--client`. So is
   a client that never completes its handshake while others do, because its address may be forged.
@@ -41,7 +42,7 @@ from typing import Final, NamedTuple
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.report import Finding, Outcome, Step, failed
 from keepalive_py.diagnosis.services import Server, Service
-from keepalive_py.diagnosis.trace_checks import TraceResult
+from keepalive_py.diagnosis.trace_checks import LAST_RESORTS, TraceResult
 from keepalive_py.net import Address
 from keepalive_py.problem import Severity
 
@@ -53,6 +54,7 @@ PATH_STEPS: Final = (*CERTAIN_STEPS, *PROBED_STEPS)  # the steps that a complete
 POSSIBLE_CAUSES: Final = frozenset((
     "address_missing", "address_hidden", "loopback_server", "not_on_link", "protocol_missing",
     "port_not_mapped", "no_local_addresses", "local_address_unbound", "not_tracked", "diverted",
+    "check_from_virtual_address",
 ))  # fmt: skip
 
 
@@ -66,6 +68,7 @@ class Evidence:
     is_client_named: bool = False  # the operator has named the client
     may_be_unused: bool = False  # the service may have no clients on other hosts
     new: Collection[tuple[Address, Server]] = ()  # client and server of the handshakes completed in this run
+    has_new_client: bool = False  # there are such handshakes, if only of other clients than the named one
 
     def is_real(self, client: Address, *, may_be_forged: bool = False) -> bool:
         """Return whether a client is taken to exist, so that its failure counts.
@@ -160,7 +163,7 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
         unexplained = locations.failing
     findings = list(_rate_as_causes(service, findings, unexplained))
     findings = list(_demote_consequences(findings))
-    return _add_traced_findings(findings, evidence.traced, failures)
+    return _add_traced_findings(findings, evidence, failures)
 
 
 def _location(service: Service, server: Server | None) -> str:
@@ -237,7 +240,7 @@ def _rate_as_causes(service: Service, findings: Sequence[Finding], failing: set[
 
 
 def _add_traced_findings(
-    findings: list[Finding], traced: Sequence[TraceResult], failures: Sequence[TraceResult]
+    findings: list[Finding], evidence: Evidence, failures: Sequence[TraceResult]
 ) -> list[Finding]:
     """Add the findings of the traces. A step that they cover is no longer untested.
 
@@ -245,12 +248,15 @@ def _add_traced_findings(
     """
     is_explained = any(map(_is_critical, findings))
     seen_steps: set[Step] = set()
-    for result in traced:
+    is_served = evidence.has_new_client or any(result.is_complete for result in evidence.traced)
+    for result in evidence.traced:
         findings += result.findings
         seen_steps.update(finding.step for finding in result.findings)
         if result.failure is not None:
             # A failure without a known cause is only a warning if an inferred finding explains it.
             is_critical = result in failures and (result.is_cause_known or not is_explained)
+            if result.kind in LAST_RESORTS and is_served:
+                is_critical = False
             findings.append(_with_severity(result.failure, is_critical=is_critical))
     return [
         finding
@@ -278,10 +284,15 @@ def _is_refuted(finding: Finding, locations: _Locations) -> bool:
 def _demote_consequences(findings: Sequence[Finding]) -> Iterator[Finding]:
     """Lower `no_server` to a warning if servers fail: that the checks have emptied the table is only a
     consequence."""
-    has_cause = any(_is_critical(finding) and finding.step in PROBED_STEPS for finding in findings)
+    has_cause = any(_is_critical(finding) and _explains_failed_checks(finding) for finding in findings)
     for finding in findings:
         is_effect = has_cause and finding.problem is not None and finding.problem.kind == "no_server"
         yield _with_severity(finding, is_critical=False) if is_effect else finding
+
+
+def _explains_failed_checks(finding: Finding) -> bool:
+    is_of_checks = finding.problem is not None and finding.problem.kind == "check_from_virtual_address"
+    return is_of_checks or finding.step in PROBED_STEPS
 
 
 def _is_critical(finding: Finding) -> bool:

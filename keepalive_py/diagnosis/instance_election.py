@@ -225,7 +225,7 @@ class Election:
                 Step.ADVERTS, "vrrp_settings_differ", what, evidence, SAME_SETTINGS.format(setting)
             )
         elif self._daemon_has_received_nothing():
-            what = "the firewall of this node drops the adverts"
+            what = "the adverts are dropped on this node, as by a firewall"
             evidence += ", and the daemon gets none"
             remedy = (
                 f"accept IP protocol {PROTOCOL_AH if advert.has_ah else PROTOCOL_VRRP} on {advert.interface}"

@@ -18,7 +18,6 @@ as it is forwarded to each server, and the server's answer.
 from __future__ import annotations
 
 import contextlib
-import shlex
 from collections.abc import Iterator
 from functools import cache
 from itertools import islice
@@ -34,13 +33,16 @@ from keepalive_py.dataplane.fullnat.sysctl import (
     link_setting,
     read_sysctl,
 )
+from keepalive_py.diagnosis.check_sources import CheckSources
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
+from keepalive_py.diagnosis.firewall_remedies import Match, accepting_command, connections_of, packets_like
 from keepalive_py.diagnosis.host import sysctl_command
+from keepalive_py.diagnosis.network_remedies import NetworkRemedies
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import ManagedAddresses, Server, Service
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
+from keepalive_py.kernel.codecs.nft_rules import rule_name
 from keepalive_py.kernel.host_network import Host, Route
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
@@ -56,8 +58,6 @@ SYN_ACK = 0x12
 SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore with which an address on `lo` gets no ARP replies
 MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
 LEGACY_TABLES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
-IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
-IPTABLES_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4, NFPROTO_IPV6
 
 
 def methods_needing_forwarding(dataplane: str) -> frozenset[Forwarding]:
@@ -80,6 +80,8 @@ class NodeChecks:
     def __init__(self, config: Config, dataplane: str) -> None:
         self.host = Host()
         self.managed = ManagedAddresses(config)  # those that VRRP or the BGP announcer adds and removes
+        self.remedies = NetworkRemedies(config, self.host)
+        self.sources = CheckSources(config, self.host, self.managed, self.remedies)
         self.has_ipvs = dataplane == IPVS
         self.has_fullnat_patches = self.has_ipvs and has_kernel_fullnat()
         self.passes_input = self.has_ipvs and not self.has_fullnat_patches
@@ -127,6 +129,8 @@ class NodeChecks:
 
     def examine(self, service: Service) -> Iterator[Finding]:
         yield self._address_finding(service)
+        for source_problem in self.sources.problems(service):
+            yield failed(Step.ADDRESS, source_problem)
         yield from self._firewall_findings(service)
         for server in service.servers:
             yield from self.route(service, server)
@@ -149,14 +153,13 @@ class NodeChecks:
         subnet = self.host.subnet_of(address)
         if subnet is None and not self.passes_input:
             return untested(Step.ADDRESS, f"{address} has to be routed to this node")
-        device = "lo" if subnet is None else shlex.quote(subnet[0].name)
+        remedy = self.remedies.add_virtual_address(address, "lo" if subnet is None else subnet[0].name)
         problem = Problem(
             "address_missing",
             "the virtual address is not on this node",
             str(service.key),
             f"no interface has {address}, and no vrrp_instance or bgp_announcer adds it",
-            f"ip address add {address}/{address.max_prefixlen} dev {device}; or, if another program moves the"
-            " address, set `ha_suspend`",
+            f"{remedy}; or, if another program moves the address, set `ha_suspend`",
         )
         return failed(Step.ADDRESS, problem)
 
@@ -179,7 +182,7 @@ class NodeChecks:
         if any(link and link.has_arp for link in links_with_address):
             return None
         what = "this node does not answer ARP for the virtual address"
-        remedy = f"ip address add {address}/32 dev {shlex.quote(name)}"
+        remedy = self.remedies.add_virtual_address(address, name)
         evidence = f"it is not on {name}, whose arp_ignore is {ignore}"
         return failed(Step.ADDRESS, Problem("address_hidden", what, str(service.key), evidence, remedy))
 
@@ -193,7 +196,7 @@ class NodeChecks:
             yield untested(Step.ROUTE, "the routing policy decides, which only a client's packet shows")
         elif route is None:
             evidence = f"`ip route get {address}` fails"
-            remedy = f"ip route add {address} via GATEWAY"
+            remedy = self.remedies.add_route(address)
             problem = Problem("no_route", "this node has no route to the server", where, evidence, remedy)
             yield failed(Step.ROUTE, replace(problem, severity=Severity.CRITICAL))
         elif route.is_local:
@@ -253,7 +256,8 @@ class NodeChecks:
             "it is on no interface, so the servers of its subnet cannot answer it",
             f"local address {address}",
             f"{name} has the subnet {subnet_address.network}",
-            f"write `{name}` behind the addresses in local_address_group {group}, and reload",
+            f"write `{name}` behind the addresses in local_address_group {group}, which no other node may"
+            " have, and reload",
         )
 
     # ------------------------------------------------------------ the firewall
@@ -294,7 +298,8 @@ class NodeChecks:
         hooks = (Hook.PREROUTING, Hook.INPUT) if self.passes_input else (Hook.PREROUTING,)
         for hook in hooks:
             if drop := dropped_from_outside(ruleset, self.host, hook, request, self.priority):
-                yield firewall_problem(drop, request, "the packets of clients", str(key))
+                match = packets_like(request, key.fwmark)
+                yield firewall_problem(ruleset, drop, match, "the packets of clients", str(key))
                 return
         for server in service.servers:
             route = self.host.route(server.endpoint.address)
@@ -317,12 +322,22 @@ class NodeChecks:
         else:
             drop = dropped_from_outside(ruleset, self.host, Hook.FORWARD, forwarded)
         if drop:
-            yield firewall_problem(drop, forwarded, "the packets to the server", where)
+            match = self.forwarded_match(service, forwarded)
+            yield firewall_problem(ruleset, drop, match, "the packets to the server", where)
         if server.forwarding in self.routed_methods:
-            yield from self._answer_drops(ruleset, server, link, request, where)
+            yield from self._answer_drops(ruleset, service, server, link, request)
+
+    def forwarded_match(self, service: Service, packet: Packet) -> Match:
+        """Return what a rule at the hook `forward` or later has to accept, so that `packet` passes.
+
+        Both directions of the nftables dataplane pass these hooks, so one rule admits the whole service.
+        """
+        if self.has_ipvs or service.address is None:
+            return packets_like(packet, service.key.fwmark)
+        return connections_of(service.key)
 
     def _answer_drops(
-        self, ruleset: KernelRuleset, server: Server, link: tuple[int, str], request: Packet, where: str
+        self, ruleset: KernelRuleset, service: Service, server: Server, link: tuple[int, str], request: Packet
     ) -> Iterator[Problem]:
         """Yield the rules that certainly drop a server's answer to `request`, which arrives on `link`."""
         endpoint = server.endpoint
@@ -339,7 +354,11 @@ class NodeChecks:
         )  # fmt: skip
         for hook in (Hook.PREROUTING, Hook.FORWARD):
             if drop := dropping(ruleset, hook, answer, IPVS_PRIORITY):
-                problem = firewall_problem(drop, answer, "the answers of the server", where)
+                match = (
+                    self.forwarded_match(service, answer) if hook is Hook.FORWARD else packets_like(answer)
+                )
+                where = service.name_of(server)
+                problem = firewall_problem(ruleset, drop, match, "the answers of the server", where)
                 # The answer would pass if it were tracked, so the remedy is tracking and not a new rule.
                 if not dropping(ruleset, hook, replace(answer, state=ESTABLISHED), IPVS_PRIORITY):
                     evidence = f"{problem.evidence}: conntrack does not follow IPVS, so they are invalid"
@@ -368,16 +387,20 @@ def dropped_from_outside(
     return drop
 
 
+def legacy_tables(family: Family) -> list[str]:
+    """Return the tables that iptables-legacy has loaded."""
+    with contextlib.suppress(OSError):
+        return (thread_net() / LEGACY_TABLES[family]).read_text().split()
+    return []
+
+
 def firewall_result(family: Family) -> Finding:
     """Return the finding that ends a simulation of the firewall. A drop that was found outranks it.
 
     It is UNTESTED and not OK, because the rules may still drop some clients.
     """
-    with contextlib.suppress(OSError):
-        if tables := (thread_net() / LEGACY_TABLES[family]).read_text().split():
-            return untested(
-                Step.FIREWALL, f"iptables-legacy has rules that are not read: {', '.join(tables)}"
-            )
+    if tables := legacy_tables(family):
+        return untested(Step.FIREWALL, f"iptables-legacy has rules that are not read: {', '.join(tables)}")
     return untested(Step.FIREWALL, "no rule drops all packets; testing the other rules needs a client")
 
 
@@ -392,46 +415,13 @@ def not_on_link(where: str, evidence: str) -> Problem:
     return Problem("not_on_link", "DR cannot reach a server behind a router", where, evidence, remedy)
 
 
-def firewall_problem(drop: Drop, packet: Packet, packets: str, where: str) -> Problem:
-    remedy = accepting_command(drop.base.table, drop.base.name, packet)
+def firewall_problem(ruleset: KernelRuleset, drop: Drop, match: Match, packets: str, where: str) -> Problem:
+    """Return the problem of a drop. Its remedy accepts what `match` describes."""
+    table = drop.base.table
+    places = ((chain, rule.handle) for chain, rule in ruleset.reached(drop.base))
+    policy = (drop.base.name, 0)
+    chain, handle = next((place for place in places if rule_name(table, *place) == drop.rule), policy)
+    remedy = accepting_command(ruleset, table, chain, handle, match)
     return Problem(
         "firewall_drops", f"the firewall drops {packets}", where, drop.rule, remedy, Severity.CRITICAL
     )
-
-
-def _is_of_iptables(table: Table, chain: str) -> bool:
-    """Guess whether iptables-nft manages a chain: it is in a standard table, and not named in lower case."""
-    return table.name in IPTABLES and table.family in IPTABLES_FAMILIES and not chain.islower()
-
-
-def icmp_accepting_command(table: Table, chain: str, family: Family) -> str:
-    """Return the command that admits the ICMP errors which ask for smaller packets."""
-    if _is_of_iptables(table, chain):
-        program = "iptables" if family is Family.INET else "ip6tables"
-        match = "icmp --icmp-type fragmentation-needed" if family is Family.INET else "icmpv6 --icmpv6-type 2"
-        return shlex.join([program, "-t", table.name, "-I", chain, "-p", *match.split(), "-j", "ACCEPT"])
-    match = "icmp type destination-unreachable" if family is Family.INET else "icmpv6 type packet-too-big"
-    head = ["nft", "insert", "rule", FAMILY_NAMES[table.family], table.name, chain]
-    return shlex.join([*head, *match.split(), "accept"])
-
-
-def accepting_command(table: Table, chain: str, packet: Packet) -> str:
-    """Return the command of iptables or nft that lets such a packet pass the chain."""
-    is_ipv4 = packet.family is Family.INET
-    side = "s" if packet.source else "d"
-    address = packet.source or packet.target
-    port = packet.source_port or packet.target_port
-    protocol = packet.protocol and packet.protocol.name.lower()
-    if _is_of_iptables(table, chain):
-        words = ["iptables" if is_ipv4 else "ip6tables", "-t", table.name, "-I", chain]
-        if address:
-            words += [f"-{side}", str(address)]
-        if protocol and port:
-            words += ["-p", protocol, f"--{side}port", str(port)]
-        return shlex.join([*words, "-j", "ACCEPT"])
-    words = ["nft", "insert", "rule", FAMILY_NAMES[table.family], table.name, chain]
-    if address:
-        words += ["ip" if is_ipv4 else "ip6", f"{side}addr", str(address)]
-    if protocol and port:
-        words += [protocol, f"{side}port", str(port)]
-    return shlex.join([*words, "accept"])

@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from itertools import islice
 
+from keepalive_py.diagnosis.network_remedies import ARP_REMEDY
 from keepalive_py.diagnosis.node_checks import MAX_LOCAL_ADDRESSES
-from keepalive_py.diagnosis.path_checks import ARP_REMEDY
 from keepalive_py.diagnosis.prober import Prober, WhoHas
 from keepalive_py.diagnosis.report import Finding, Step, failed
 from keepalive_py.diagnosis.services import ManagedAddresses, Service
@@ -74,7 +74,9 @@ def second_owners(
                 kind = "server_answers_arp"
                 what = "a server answers ARP for the virtual address, so clients can go to it past this node"
                 evidence += f", and has {server_by_mac[mac]}"
-                fix = ARP_REMEDY if address.version == 4 else f"move {address} to lo"
+                # Whatever the settings, a host answers for the addresses of the interface that is asked.
+                move = f"move {address} to lo"
+                fix = f"{ARP_REMEDY}  # and {move}, if it is not there" if address.version == 4 else move
                 remedy = f"on the server: {fix}"
             elif len(owners) > 1 or host.is_local(address):
                 kind = "second_owner"

@@ -37,6 +37,7 @@ from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.host import full_conntrack
+from keepalive_py.diagnosis.network_remedies import hidden_address_command, routes_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link
 from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
@@ -52,7 +53,6 @@ from keepalive_py.wire.probes import IP_HEADER, TCP_HEADER, Kind, overhead
 ANY_PORT: Final = 9
 CLIENT_MTU: Final = 1500
 MAX_SOURCES: Final = 8  # local addresses of FULLNAT that are tried for each server
-ARP_REMEDY: Final = "sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"
 
 
 class Path:
@@ -77,7 +77,8 @@ class Path:
         if server.forwarding is Forwarding.FNAT and not service.local:
             self.method = Forwarding.NAT  # there is no address to translate the source to
         self._has_tcp_port = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
-        self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
+        source = checks.sources.usable(service, server, route)
+        self.direct = Probe(source, Endpoint(self._address, self._port)) if source else None
         # `plan` sets the rest: the next hop, and the further probes.
         self._next_hop: Neighbour | None = None
         self._path_probes: list[Probe] = []  # SYNs that are sent as the packets of clients would be
@@ -326,9 +327,7 @@ class Path:
         what = "the server does not have the virtual address, or a firewall drops the packets to it"
         evidence = f"{self.server.endpoint} answers, but not for {vip} along the path of {self.method.value}"
         device = tunnel_device(self.server, vip) if self.method is Forwarding.TUN else "lo"
-        remedy = f"ip address add {vip}/{target.max_prefixlen} dev {device}"
-        if target.version == 4:
-            remedy = f"{ARP_REMEDY}; {remedy}"
+        remedy = hidden_address_command(target, device)
         return self._failed(Step.SERVER, "server_lacks_address", what, evidence, f"on the server: {remedy}")
 
     def _explain_lost_local_addresses(self, lost: Sequence[Address]) -> Finding:
@@ -341,16 +340,30 @@ class Path:
         if is_elsewhere or (bgp_link and not bgp_link.is_up):
             return untested(Step.RETURN_PATH, "the local addresses may be routed to the node that serves")
         evidence = f"the server answers other addresses, but not {', '.join(map(str, lost))}"
-        remedy = "on the server: admit the local addresses in the firewall"
+        firewall = "admit the local addresses in the server's firewall"
         if self._is_in_server_subnet(lost[0]) and not self.route.gateway:  # it needs no route
-            what = "the server's firewall does not admit a local address"
-            return self._failed(Step.SERVER, "local_address_filtered", what, evidence, remedy)
+            what = "the server does not answer a local address in its own subnet"
+            return self._failed(Step.SERVER, "local_address_filtered", what, evidence, firewall)
         what = "the answers to a local address do not come back to this node"
-        if bgp_link:
-            remedy += "; and here: load the output of `keepalive-ctl render` into the routing daemon again"
-        else:
-            remedy += f"; and there or on its router: ip route add {lost[0]} via {self.route.source}"
+        remedy = f"{self._route_back_remedy(lost[0], has_bgp=bgp_link is not None)}; or {firewall}"
         return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)
+
+    def _route_back_remedy(self, lost: Address, *, has_bgp: bool) -> str:
+        """Return how to give a FULLNAT server its route back to the local addresses."""
+        if has_bgp:  # a static route would not follow the local addresses to another node
+            return (
+                f"on the server: restore its route back, which `ip route get {lost}` shows, as by starting"
+                " its routing daemon; or here, if no server answers: load the output of"
+                " `keepalive-ctl render` into the routing daemon again"
+            )
+        if self.route.gateway:
+            return f"route the local addresses back to {self.route.source}, on the server and its routers"
+        gateway = self._gateway if lost in self._checks.managed else self.route.source
+        return f"on the server: {routes_command(self.service.local, gateway)}"
+
+    @property
+    def _gateway(self) -> Address | None:
+        return self._checks.remedies.gateway_for(self._address, self.route.source)
 
     def _mtu_findings(self, prober: Prober) -> Iterator[Finding]:
         small, large = map(prober.answer, self._mtu_probes or (None, None))
@@ -400,7 +413,9 @@ class Path:
             return passed(Step.RETURN_PATH, "the answers of the servers come back")
         if is_probe_lost and not has_served and not is_answering:
             how = "through another router" if is_detour else "not"
-            return self._no_return_route(f"the server answers {self.route.source} directly, but {vip} {how}")
+            return self._no_return_route(
+                f"the server answers {self.route.source} directly, but {vip} {how}", is_seen=True
+            )
         if self.method is Forwarding.FNAT:
             return None  # `findings` covers it, with the probes from the local addresses
         return untested(Step.RETURN_PATH, "only a client's connection shows the return path")
@@ -413,7 +428,7 @@ class Path:
         evidence = f"connections stay half open: {len(stuck)}, such as from {clients[0]}"
         if self.method in TRANSLATED and self._host.route(clients[0]) is None:
             what = "this node has no route to the clients"
-            remedy = "ip route add default via GATEWAY"
+            remedy = self._checks.remedies.add_route(clients[0], is_client=True)
             return self._failed(Step.RETURN_PATH, "no_route_to_client", what, evidence, remedy)
         if (
             self.method is Forwarding.NAT
@@ -421,7 +436,7 @@ class Path:
             and all(map(self._is_in_server_subnet, clients))
         ):
             what = "the client is in the subnet of the server, which answers it directly, past this node"
-            remedy = f"use FNAT or DR; or on the server: ip route add {clients[0]} via {self.route.source}"
+            remedy = f"use FNAT; or on the server: ip route replace {clients[0]} via {self._gateway}"
             return self._failed(Step.RETURN_PATH, "client_beside_server", what, evidence, remedy)
         # Whether the server's answer has passed this node. In conntrack, the state SYN_RECV proves that. IPVS
         # has that state from the client's SYN on, so there it proves nothing.
@@ -429,7 +444,7 @@ class Path:
         if self.method is Forwarding.NAT and not has_passed:
             # SYNs with a forged source leave the same entries in IPVS, so only a lost probe confirms this.
             is_guessed = self._checks.has_ipvs and not is_probe_lost
-            return replace(self._no_return_route(evidence), may_be_forged=is_guessed)
+            return replace(self._no_return_route(evidence, is_seen=is_probe_lost), may_be_forged=is_guessed)
         host = "this node" if self.method in TRANSLATED else "the server"
         remedy = f"on {host}: check `ip route get {clients[0]}`, and the source filters of its routers"
         if self.method not in TRANSLATED:
@@ -439,10 +454,13 @@ class Path:
             self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy), may_be_forged=True
         )
 
-    def _no_return_route(self, evidence: str) -> Finding:
-        what = "the server has no return route through this node, which NAT needs"
-        host = "the routers before the server" if self.route.gateway else "the server"
-        remedy = f"on {host}: ip route replace default via {self.route.source}"
+    def _no_return_route(self, evidence: str, *, is_seen: bool) -> Finding:
+        """`is_seen` says that the answer to a probe from outside the server's subnet has not come back."""
+        lacks = "has no" if is_seen else "may have no"
+        what = f"the server {lacks} return route through this node, which NAT needs"
+        remedy = f"on the server: ip route replace default via {self._gateway}"
+        if self.route.gateway:  # a router's default route through this node would make a loop
+            remedy = f"use FNAT, or let the routers send the packets from {self._address} to this node"
         return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)
 
 

@@ -19,7 +19,9 @@ from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.fullnat.sysctl import link_setting
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, possible_changes
+from keepalive_py.diagnosis.firewall_remedies import packets_like
 from keepalive_py.diagnosis.host import ANY_CLIENT, sysctl_command
+from keepalive_py.diagnosis.network_remedies import ARP_REMEDY, hidden_address_command, routes_command
 from keepalive_py.diagnosis.node_checks import (
     SILENT_ARP,
     SYN,
@@ -27,7 +29,7 @@ from keepalive_py.diagnosis.node_checks import (
     firewall_problem,
     firewall_result,
 )
-from keepalive_py.diagnosis.path_checks import ARP_REMEDY, tunnel_command, tunnel_device
+from keepalive_py.diagnosis.path_checks import tunnel_command, tunnel_device
 from keepalive_py.diagnosis.report import Finding, Outcome, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import Server
 from keepalive_py.errors import KeepaliveError
@@ -60,6 +62,7 @@ class Role:
     server: Server
     nodes: Sequence[Address] = ()  # the addresses of the load balancers
     local: Sequence[Address] = ()  # their local addresses for FULLNAT
+    has_bgp: bool = False  # the nodes announce their local addresses
     toa: Sequence[str] = ()  # the names of the modules and programs that read client addresses here
     expects_toa: bool = False  # the nodes send client addresses
     sent_kind: int = 0  # the number of the nodes' TCP option; 0 if it is unknown
@@ -142,7 +145,7 @@ def _address(host: Host, role: Role) -> Finding:
         return passed(Step.ADDRESS, f"{vip} is on this host")
     device = tunnel_device(role.server, vip) if role.server.forwarding is Forwarding.TUN else "lo"
     what = "this host lacks the virtual address"
-    remedy = f"ip address add {vip}/{vip.max_prefixlen} dev {device}"
+    remedy = hidden_address_command(vip, device)
     return _critical(Step.ADDRESS, role, "server_lacks_address", what, f"no interface has {vip}", remedy)
 
 
@@ -161,7 +164,7 @@ def _arp(host: Host, role: Role) -> Finding:
     for index, assigned in host.addresses:
         if assigned.ip == vip and index == link.ifindex:
             remedy = f"ip address del {assigned} dev {shlex.quote(link.name)}"
-            remedy += f"; ip address add {vip}/{vip.max_prefixlen} dev lo"
+            remedy += f"; {hidden_address_command(vip, 'lo')}"
             return _critical(Step.ARP, role, "server_answers_arp", what, f"{vip} is on {link.name}", remedy)
     if vip.version == 4 and ignore not in SILENT_ARP:
         return _critical(Step.ARP, role, "server_answers_arp", what, f"arp_ignore is {ignore}", ARP_REMEDY)
@@ -189,7 +192,9 @@ def _firewall(host: Host, role: Role) -> tuple[Finding, str]:
             hooks = (Hook.PREROUTING,) if redirect else (Hook.PREROUTING, Hook.INPUT)
             for hook in hooks:
                 if drop := dropped_from_outside(ruleset, host, hook, packet):
-                    problem = firewall_problem(drop, packet, "the packets of clients", str(role))
+                    problem = firewall_problem(
+                        ruleset, drop, packets_like(packet), "the packets of clients", str(role)
+                    )
                     return failed(Step.FIREWALL, problem), redirect
     except (KeepaliveError, OSError) as error:
         return untested(Step.FIREWALL, str(error)), ""
@@ -233,7 +238,7 @@ def _return_path(host: Host, role: Role) -> Finding:
     route = host.route(ANY_CLIENT[role.virtual.family])  # an address that only a default route should cover
     if route is None:
         gateway = role.nodes[0] if role.nodes and method is Forwarding.NAT else "GATEWAY"
-        remedy = f"ip route add default via {gateway}"
+        remedy = f"ip route replace default via {gateway}"
         what = "only clients of some networks get answers"
         return failed(
             Step.RETURN_PATH, Problem("no_return_route", what, str(role), "there is no default route", remedy)
@@ -263,7 +268,9 @@ def _routes_to_local_addresses(host: Host, role: Role) -> Finding:
     for address in role.local[:MAX_LOCAL_ADDRESSES]:
         if host.route(address) is None:
             what = "there is no route to a local address"
-            remedy = f"ip route add {address} via NODE"
+            remedy = routes_command(role.local, "NODE")
+            if role.has_bgp:  # a static route would not follow the local addresses to another node
+                remedy = "start the routing daemon of this host, or restore its route to the switches"
             return _critical(Step.RETURN_PATH, role, "no_return_route", what, str(address), remedy)
     return passed(Step.RETURN_PATH, "there are routes to the local addresses")
 

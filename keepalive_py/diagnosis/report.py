@@ -6,7 +6,7 @@ import enum
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.problem import Problem, Severity, merged
 
 
@@ -147,6 +147,13 @@ class Report:
                 problem = finding.problem.unless_expected(expected)
                 findings.append(failed(finding.step, problem, is_seen=finding.is_seen))
         self.findings = findings
+
+    def direct_into(self, namespace: str | None) -> None:
+        """Let the commands of the remedies run in the network namespace that was examined."""
+        self.findings = [
+            replace(finding, problem=finding.problem and finding.problem.in_namespace(namespace))
+            for finding in self.findings
+        ]
 
     @property
     def has_failed(self) -> bool:

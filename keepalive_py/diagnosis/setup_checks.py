@@ -15,7 +15,7 @@ from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA, toa_switched_off
-from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, read_sysctl
+from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, forwarding_command, read_sysctl
 from keepalive_py.diagnosis import blockers
 from keepalive_py.diagnosis.node_checks import NodeChecks
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
@@ -50,9 +50,20 @@ def table_finding(
         problem = Problem("no_server", what, where, evidence, "keepalive-ctl servers", Severity.CRITICAL)
         return failed(Step.TABLE, problem)
     evidence = f"{dataplane} does not have it" + ("" if has_daemon else ", and no daemon answers")
-    remedy = "keepalive-ctl reload" if has_daemon else "systemctl start keepalive-py"
+    remedy = _restoring_remedy(daemon_problems) if has_daemon else "systemctl start keepalive-py"
     what = "the service is not in the table"
     return failed(Step.TABLE, Problem("not_in_table", what, where, evidence, remedy, Severity.CRITICAL))
+
+
+def _restoring_remedy(daemon_problems: Sequence[Problem]) -> str:
+    """Return how to make a running daemon write a missing service."""
+    kinds = {problem.kind for problem in daemon_problems}
+    if kinds & {"table_unknown", "no_dataplane"}:
+        return "fix the dataplane: `keepalive-ctl status` names its problem"
+    # A reload would be refused, or would bring back an edit that was rolled back.
+    if kinds & {"config_on_hold", "reload_refused", "reload_pending"}:
+        return "correct the files that `keepalive-ctl config status` names, and reload"
+    return "keepalive-ctl reload"
 
 
 def forwarding_finding(
@@ -61,7 +72,8 @@ def forwarding_finding(
     """Check the sysctls that forwarding needs. A server is *cut off* if IP forwarding is off for it."""
     if cut_off := blockers.cut_off_servers(service, faults, checks.host.is_local):
         is_certain = blockers.clients_certainly_fail(service, faults, cut_off)
-        return failed(Step.FORWARDING, blockers.forwarding_problem(service, is_certain=is_certain))
+        problem = blockers.forwarding_problem(service, is_certain=is_certain)
+        return failed(Step.FORWARDING, replace(problem, remedy=forwarding_command(service.key.family)))
     is_installed = checks.has_ipvs and service.table_key in (table or {})
     # `local` are the service's source addresses for FULLNAT. FNAT is among the `routed_methods`, which need
     # IP forwarding, unless IPVS has the FULLNAT patches.

@@ -30,11 +30,13 @@ from typing import Final, NamedTuple
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted, forwards_from, link_setting
+from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, forwards_from, link_setting
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.firewall import Packet
+from keepalive_py.diagnosis.firewall_remedies import accepting_command, packets_like, too_big_errors
+from keepalive_py.diagnosis.ftp import ADD_HELPER
 from keepalive_py.diagnosis.host import full_conntrack, rp_filter_drops, sysctl_command
-from keepalive_py.diagnosis.node_checks import NodeChecks, accepting_command, icmp_accepting_command
+from keepalive_py.diagnosis.node_checks import NodeChecks, legacy_tables
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed
 from keepalive_py.diagnosis.services import Server
 from keepalive_py.diagnosis.trace_reader import TraceReader
@@ -53,6 +55,11 @@ MISDIRECTED: Final = {
     Change.SNAT: ("diverted", "another translation changes the source of"),
     Change.REWRITE: ("diverted", "a rule rewrites"),
 }
+# The kinds that say only where a packet was last seen, because no explanation fits.
+LAST_RESORTS: Final = ("not_balanced", "cause_unknown")
+NETDEV: Final = 5  # NFPROTO_NETDEV
+TFTP_PORT: Final = 69
+TFTP_WITH_IPVS: Final = "restart the daemon with `--dataplane nftables` and conntrack's TFTP helper"
 FULL_SIZE: Final = 1500  # bytes; more data than this takes a packet of the usual MTU
 
 
@@ -195,6 +202,7 @@ class TraceChecks:
             *self._client_address_findings(),
         ]
         if connection.is_complete:
+            self._findings += self._other_port_findings()
             return self._explain_too_big() or self._explain_stall()
         return self._explain_incomplete_handshake()
 
@@ -203,6 +211,21 @@ class TraceChecks:
         remedy = "remove the rule if it is not wanted"
         problem = Problem("diverted", what, str(self._service.key), self._reader.describe(request), remedy)
         return failed(Step.TABLE, problem)
+
+    def _other_port_findings(self) -> Iterator[Finding]:
+        """Yield a finding if all answers leave from another port of the virtual address, as TFTP's do."""
+        answers = list(filter(self._connection.is_right_answer, self._connection.answers))
+        if answers and all(answer.last.source != self._virtual for answer in answers):
+            what = "the answers leave from another port of the virtual address, as those of TFTP do"
+            where = str(self._service.key)
+            problem = Problem("answer_from_other_port", what, where, self._reader.describe(answers[0]))
+            if self._virtual.port == TFTP_PORT:
+                problem = replace(problem, severity=Severity.NOTE)
+            else:
+                problem = replace(
+                    problem, remedy="unless the clients expect that, answer from the service's port"
+                )
+            yield failed(Step.RETURN_PATH, problem, is_seen=True)
 
     def _delay_findings(self) -> Iterator[Finding]:
         """Yield a warning if a rule has dropped the first SYN, although a repetition has passed."""
@@ -219,7 +242,8 @@ class TraceChecks:
         answer = next(filter(connection.is_right_answer, connection.answers), None)
         if answer is None:
             if connection.answers:
-                return self._explain_not_forwarded(connection.answers[0])
+                first = connection.answers[0]
+                return self._explain_other_port(first) or self._explain_not_forwarded(first)
             return self._explain_no_answer()
         if any(trace.first.flags & RST for trace in connection.requests):
             return None  # a scanner, or a client that has given up
@@ -236,6 +260,19 @@ class TraceChecks:
         if connection.errors:
             evidence += f"; {connection.errors[0].quote.detail}"
         return self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy, may_be_forged=True)
+
+    def _explain_other_port(self, answer: Trace) -> _Failure | None:
+        """Explain an untranslated answer that the server has sent from another port than it was asked at."""
+        asked = self._request.last.target
+        source = answer.first.source
+        if source.address != asked.address or source.port == asked.port or answer.last.source != source:
+            return None
+        what = "the server answers from another port, so its answers are not translated"
+        remedy = f"on the server: answer from port {asked.port}"
+        if self._virtual.port == TFTP_PORT:
+            remedy = TFTP_WITH_IPVS if self._checks.has_ipvs else ADD_HELPER
+        evidence = f"the request went to port {asked.port}; {self._reader.describe(answer)}"
+        return self._failed(Step.RETURN_PATH, "answer_from_other_port", what, evidence, remedy)
 
     def _explain_too_big(self) -> _Failure | None:
         """Explain a segment that is sent again and again, although a router asks for smaller packets."""
@@ -265,7 +302,8 @@ class TraceChecks:
         table = Table(event.family, event.table)
         what = "the firewall drops the ICMP errors that ask for smaller packets, so large transfers hang"
         evidence = f"{rule_name(table, event.chain, event.handle)}: {evidence}"
-        remedy = icmp_accepting_command(table, event.chain, self._virtual.family)
+        match = too_big_errors(self._virtual.family)
+        remedy = accepting_command(self._checks.ruleset, table, event.chain, event.handle, match)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
     def _explain_stall(self) -> _Failure | None:
@@ -315,7 +353,10 @@ class TraceChecks:
             "the handshake does not complete" if self._is_direct_return else "no answer comes back"
         )
         if is_policy_routed:
-            remedy = f"correct the routing policy: see `{self._reader.route_command(request)}` and `ip rule`"
+            command = self._reader.route_command(request)
+            remedy = (
+                f"the routing policy sends them another way than the checks: see `{command}` and `ip rule`"
+            )
         elif self._is_direct_return:
             remedy = f"unless {self._client.address} is forged, check the server's route back to it"
         else:
@@ -348,7 +389,12 @@ class TraceChecks:
             f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._packets_label(trace)}"
         )
         evidence = f"{rule_name(table, event.chain, event.handle)}: {self._reader.describe(trace)}"
-        remedy = accepting_command(table, event.chain, packet)
+        # Conntrack knows a packet by the time that it is forwarded, but not at the hooks of an interface.
+        is_forwarded = (
+            trace.places[-1:] in (["first_forward"], ["first_postrouting"]) and event.family != NETDEV
+        )
+        match = self._checks.forwarded_match(self._service, packet) if is_forwarded else packets_like(packet)
+        remedy = accepting_command(self._checks.ruleset, table, event.chain, event.handle, match)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
     def _beyond_limit(self, trace: Trace) -> Finding:
@@ -372,13 +418,12 @@ class TraceChecks:
         is_answer = trace in self._connection.answers
         if is_answer and (failure := self._explain_rewrite(self._request, Change.NOTRACK)):
             return failure
-        what = f"{self._packets_label(trace)} are not translated and passed on"
-        remedy = "compare `keepalive-ctl table` with the configuration; list the rules of iptables-legacy"
-        if any(server.uthreshold for server in self._service.vs.real_servers):
-            remedy = f"see whether `keepalive-ctl status` names servers at their `uthreshold`; else {remedy}"
-        evidence = self._reader.describe(trace)
-        # Only for a request can the doctor's probes find a better cause.
-        return self._failed(Step.FORWARDING, "not_balanced", what, evidence, remedy, is_cause_known=is_answer)
+        if is_answer:
+            what = "the answers of the server were not seen to leave from the virtual address"
+            return self._last_resort(trace, "cause_unknown", what)
+        return self._last_resort(
+            trace, "not_balanced", "the packets of clients were not seen to reach a server"
+        )
 
     def _explain_rewrite(self, trace: Trace, *suspects: Change) -> _Failure | None:
         """Return a failure if an operator's rule has changed the packet in one of the ways in `suspects`."""
@@ -409,29 +454,51 @@ class TraceChecks:
             step = Step.FORWARDING
             kind = "forwarding_off"
             what = f"{link} does not forward {packets}"
-            remedy = f"sysctl -w {dotted(FORWARDING[family])}=1"
+            remedy = forwarding_command(family)
             if family is Family.INET and link_setting(family, "all", "forwarding"):
                 remedy = sysctl_command(family, "forwarding", 1, link)
         elif self._host.is_local(source):
             kind = "own_source"
             what = f"{packets} come through this node from its own address, {source}"
-            remedy = "on the server: ip route replace default via ROUTER"
-            remedy += f"; or here: {sysctl_command(family, 'accept_local', 1, link)}"
+            remedy = f"give the client another address than {source}"
+            if trace in self._connection.answers:
+                remedy = "on the server: ip route replace default via ROUTER"
+                remedy += f"; or here: {sysctl_command(family, 'accept_local', 1, link)}"
         elif rp_filter_drops() > self._rp_filter_before and self._host.route(target) is not None:
             kind = "rp_filter"
             what = f"rp_filter drops {packets}: the route to {source} is not on {link}"
-            remedy = f"add that route, or: {sysctl_command(family, 'rp_filter', 0, 'all', link)}"
+            remedy = self._rp_filter_remedy(trace, link)
         elif self._host.route(target, self._reader.arrival(trace)) is not None:
-            step = Step.FORWARDING
-            kind = "cause_unknown"
-            what = f"{packets} end on this node for an unknown reason"
-            remedy = "the doctor cannot see into IPsec (`ip xfrm policy`), bridges (br_netfilter) and tc"
+            return self._last_resort(trace, "cause_unknown", f"{packets} end on this node")
         else:
             kind = "no_route_to_client" if target == self._client.address else "no_route"
             what = f"this node has no route for {packets}"
             command = self._reader.route_command(trace)
-            remedy = f"add a route, or correct `ip rule`, until `{command}` finds one"
+            remedy = f"correct the routes or `ip rule`, until `{command}` finds one"
+            if self._host.route(target) is None and not self._host.has_routing_policy(family):
+                remedy = self._checks.remedies.add_route(target, is_client=target == self._client.address)
         return self._failed(step, kind, what, self._reader.describe(trace), remedy)
+
+    def _rp_filter_remedy(self, trace: Trace, link: str) -> str:
+        """The loose mode on this link is enough, and keeps the filter of the others. But it too drops a
+        packet whose source has no route, or whose link has no address."""
+        source = trace.last.source.address
+        if self._host.route(source) is None:
+            return self._checks.remedies.add_route(source, is_client=source == self._client.address)
+        if any(index == trace.incoming and own.version == 4 for index, own in self._host.addresses):
+            return sysctl_command(Family.INET, "rp_filter", 2, link)
+        return sysctl_command(Family.INET, "rp_filter", 0, "all", link)
+
+    def _last_resort(self, trace: Trace, kind: str, what: str) -> _Failure:
+        """Report what was seen of a packet for which no explanation fits, and guess no cause."""
+        evidence = self._reader.describe(trace)
+        if tables := legacy_tables(self._virtual.family):
+            evidence += f"; the doctor cannot read the tables {', '.join(tables)} of iptables-legacy"
+        remedy = f"follow the packets with `tcpdump -ni any host {self._client.address}`"
+        if any(server.uthreshold for server in self._service.vs.real_servers):
+            remedy = f"see whether `keepalive-ctl status` names servers at their `uthreshold`; else {remedy}"
+        what += "; the cause is unknown"
+        return self._failed(Step.FORWARDING, kind, what, evidence, remedy, is_cause_known=False)
 
     # ------------------------------------------------------------ texts
 

@@ -20,7 +20,7 @@ from keepalive_py.diagnosis.services import Service
 from keepalive_py.kernel.codecs.nft_trace import Trace
 from keepalive_py.kernel.nft_tracer import Tracer
 from keepalive_py.kernel_resources import REPLICATION_TABLE
-from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.wire.probes import ICMP, ICMP6
 from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
 
@@ -134,9 +134,12 @@ class Connection:
         return self.is_complete and not self.attempts and (self.has_ended or not self.is_waiting)
 
     def is_right_answer(self, trace: Trace) -> bool:
-        """Return whether an answer has left this node from the virtual address to the client."""
-        ends = self.requests[0].first.target, self.client
-        return trace.has_left and (trace.last.source, trace.last.target) == ends
+        """Return whether an answer has left this node from the virtual address to the client. Without TCP it
+        may come from any port, as that of TFTP does."""
+        virtual = self.requests[0].first.target
+        source = trace.last.source
+        is_from_service = source == virtual if self.is_tcp else source.address == virtual.address
+        return trace.has_left and is_from_service and trace.last.target == self.client
 
     def dropped(self) -> Trace | None:
         """Return a packet that a rule has dropped, stolen or queued, if no retransmission has passed.
@@ -258,6 +261,8 @@ def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Co
     by_request: dict[tuple[Endpoint, Endpoint], Connection] = {}
     by_answer: dict[tuple[Endpoint, Endpoint], Connection] = {}
     by_client: dict[Endpoint, Connection] = {}  # for an answer to the client from any other source
+    # For an answer from another port of the server, which with FULLNAT is not addressed to the client.
+    by_server: dict[tuple[Address, Endpoint], Connection] = {}
     for trace in traces:
         source = trace.first.source
         target = trace.first.target
@@ -265,7 +270,11 @@ def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Co
             continue  # seen only at ingress: a bridge, a VLAN or a flowtable has taken it
         connection = by_request.get((source, target))
         if connection is None:
-            answered = by_answer.get((source, target)) or by_client.get(target)
+            answered = (
+                by_answer.get((source, target))
+                or by_client.get(target)
+                or by_server.get((source.address, target))
+            )
             if answered is not None:
                 answered.answers.append(trace)
                 continue
@@ -283,6 +292,7 @@ def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Co
         # The trace is a request. Its answer will arrive with the translated ends swapped.
         by_answer[trace.last.target, trace.last.source] = connection
         by_client[source] = connection
+        by_server[trace.last.target.address, trace.last.source] = connection
     return found
 
 

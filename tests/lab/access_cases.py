@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import re
 import select
 import socket
 import threading
@@ -129,7 +130,7 @@ def test_a_restart_keeps_a_lost_allow_list_until_a_confirmation(chain, accident)
     chain.ctl("reload")
     expect(chain, [16, 17], VIP[4])
     assert "critical" in chain.problems()["access_list_kept"]
-    chain.ctl("reload", "--confirm")
+    chain.ctl(*re.search("`keepalive-ctl (.*?)`", chain.problems()["access_list_kept"])[1].split())
     expect(chain, NUMBERS, VIP[4])
     assert "access_list_kept" not in chain.problems()
 

@@ -42,13 +42,15 @@ class _Application(asyncio.Protocol):
     def __init__(self, farm: Farm, name: str) -> None:
         self.farm = farm
         self.name = name
+        self.received = 0
 
     def connection_made(self, transport) -> None:
         self.transport = transport
         self.farm.transports.append(transport)
 
     def data_received(self, data: bytes) -> None:
-        if self.name not in self.farm.hung:
+        self.received += len(data)
+        if self.name not in self.farm.hung and self.received >= len(self.farm.question):
             self.transport.write(bytes(self.farm.size))
 
 
@@ -62,6 +64,7 @@ class Farm(Site):
         self.method = method
         self.version = version
         self.size = 100
+        self.question = b"?"
         self.hung: set[str] = set()
         self.transports: list = []
         self.daemon.options = ("-G", "--dataplane", dataplane)
@@ -84,7 +87,7 @@ class Farm(Site):
             try:
                 client.connect((VIP[self.version], 80))
                 client.settimeout(PATIENCE)
-                client.send(b"?")
+                client.sendall(self.question)
                 with client.makefile("rb") as answer:
                     return len(answer.read(self.size)) == self.size
             except OSError:

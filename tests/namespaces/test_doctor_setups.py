@@ -173,6 +173,19 @@ def test_a_handshake_is_not_taken_for_service(tmp_path, setup, kind):
     assert (any(served), result["cause"]["kind"]) == (False, kind)
 
 
+@pytest.mark.parametrize(("blocked", "state"), [("10.2.0.12/32", "warning"), ("10.2.0.8/29", "critical")])
+def test_an_unexplained_loss_names_no_cause_and_is_critical_only_if_nobody_is_served(
+    tmp_path, blocked, state
+):
+    setup = Setup(nodes=f"ip xfrm policy add src 10.1.0.0/24 dst {blocked} dir out action block")
+    with running(tmp_path, setup) as pair, visiting(pair.ask):
+        result = pair.doctor("--wait", "30")
+    cause = result["cause"]
+    assert (result["state"], cause["kind"]) == (state, "cause_unknown"), cause
+    assert "the cause is unknown" in cause["what"]
+    assert "iptables" not in cause["remedy"]
+
+
 def test_a_service_by_mark_is_watched(tmp_path):
     marking = rule("filter", "prerouting", -150, f"ip daddr {V} tcp dport 80 meta mark set 7")
     with running(

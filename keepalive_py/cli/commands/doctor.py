@@ -88,6 +88,8 @@ def run(args: argparse.Namespace) -> int:
     try:
         if args.real_server or args.method:
             examination = Examination(run_in(args.namespace, lambda: examine_real_server(args)))
+            for report in examination.reports:
+                report.direct_into(args.namespace)
         else:
             examination, daemon_problems = examine_node(args)
     except (KeepaliveError, OSError) as error:

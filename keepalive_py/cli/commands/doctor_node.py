@@ -78,6 +78,8 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     services, vrrp = examine_with_vrrp(examine_services, instances, config, loaded.diagnostics, args, options)
     gaps = [gap for gap in (daemon_error, reading.warning) if gap]
     examination = conclude(services, vrrp, config, args, other_gaps=gaps, files_differ=reading.files_differ)
+    for report in examination.reports:
+        report.direct_into(table_namespace(args, options, config))
     return examination, uncovered_problems(examination, daemon.problems if daemon else (), args)
 
 

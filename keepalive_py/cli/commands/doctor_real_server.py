@@ -66,6 +66,7 @@ def _roles_in_config(args: argparse.Namespace, host: Host) -> list[Role]:
                 virtual=virtual, protocol=protocol, server=server, nodes=args.node,
                 local=list(service.local), toa=toa, expects_toa=bool(blocks),
                 sent_kind=sent_kind(blocks, virtual), read_kinds=read_kinds,
+                has_bgp=bool(config.extensions.get("bgp_announcer")),
             )  # fmt: skip
             roles.append(role)
     if not roles:

@@ -249,7 +249,7 @@ class FlowExpiry(Component):
         for name, error in self._errors.items():
             setting = f"net.ipv4.vs.{name}"
             evidence = f"cannot set {setting}: {error}"
-            remedy = f"sysctl -w {setting}=1, then reload"
+            remedy = f"run `sysctl -w {setting}=1`, and reload"
             yield Problem("flows_not_moved", EFFECTS[name], evidence=evidence, remedy=remedy)
         has_conflict = self._persistence.ejecting and self._persistence.keeping
         if has_conflict and EXPIRE_TEMPLATES not in self._needed_sysctls():

@@ -55,4 +55,4 @@ class ServerOrder:
         what = "IPVS has the servers in another order than the file, so other nodes choose other servers"
         for key, blocker in self.blockers.items():
             if key in table and table[key].service.scheduler != MAGLEV:
-                yield Problem("hash_order", what, str(key), blocker, "use `lvs_sched mh`")
+                yield Problem("hash_order", what, str(key), blocker, "use `lvs_sched mh` on all nodes")

@@ -8,12 +8,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
+import shlex
 from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.kernel.namespaces import run_in, thread_net
 from keepalive_py.kernel.sysctls import SysctlManager
 from keepalive_py.net import Family
 
@@ -21,6 +23,7 @@ CONNTRACK: Final = "net/ipv4/vs/conntrack"
 FORWARDING: Final = {Family.INET: "net/ipv4/ip_forward", Family.INET6: "net/ipv6/conf/all/forwarding"}
 SETTINGS: Final = {Family.INET: "net/ipv4/conf", Family.INET6: "net/ipv6/conf"}
 NO_CONNTRACK: Final = "FULLNAT needs a kernel with CONFIG_IP_VS_NFCT"
+ADVERTISED_DEFAULT: Final = 0x50000  # the flags RTF_ADDRCONF and RTF_DEFAULT of a route
 
 Refusal = tuple[int, str]  # errno, hint
 
@@ -56,6 +59,25 @@ def is_forwarding_off(family: Family) -> bool:
     return not any(forwards_from(family, link) for link in links if link not in ("default", "lo"))
 
 
+def forwarding_command(family: Family) -> str:
+    """Return the command that turns forwarding on.
+
+    With IPv6, that deletes the default routes of router advertisements, except on links with accept_ra 2.
+    """
+    links = _links_with_advertised_route() if family is Family.INET6 else []
+    keys = [f"{dotted(SETTINGS[family])}.{link.replace('.', '/')}.accept_ra=2" for link in links]
+    return shlex.join(["sysctl", "-w", *keys, f"{dotted(FORWARDING[family])}=1"])
+
+
+def _links_with_advertised_route() -> list[str]:
+    links = set()
+    with contextlib.suppress(OSError), (thread_net() / "ipv6_route").open() as routes:
+        for *_, flags, link in map(str.split, routes):
+            if int(flags, 16) & ADVERTISED_DEFAULT == ADVERTISED_DEFAULT:
+                links.add(link)
+    return sorted(links)
+
+
 class FullnatSysctls:
     """The settings of one network namespace (None: that of this process).
 
@@ -74,14 +96,18 @@ class FullnatSysctls:
         if refusal is not None:
             return dict.fromkeys(families, refusal)
         return {
-            family: (errno.EHOSTUNREACH, _hint(FORWARDING[family])) for family in self._unforwarded(families)
+            family: (errno.EHOSTUNREACH, self._forwarding_hint(family))
+            for family in self._unforwarded(families)
         }
 
     def unmet_requirements(self, families: Collection[Family]) -> list[str]:
         """Return what these families lack that we do not set. Nothing is changed."""
         if families and self._with_ipvs and not self._read(CONNTRACK):
             return [NO_CONNTRACK]
-        return [_hint(FORWARDING[family]) for family in self._unforwarded(families)]
+        return [self._forwarding_hint(family) for family in self._unforwarded(families)]
+
+    def _forwarding_hint(self, family: Family) -> str:
+        return _hint(FORWARDING[family], run_in(self._namespace, lambda: forwarding_command(family)))
 
     def _unforwarded(self, families: Collection[Family]) -> list[Family]:
         off = [family for family in sorted(families) if self._read(FORWARDING[family]) == "0"]
@@ -94,7 +120,7 @@ class FullnatSysctls:
         self.manager.switch_on(CONNTRACK.removeprefix("net/"))  # its names are relative to /proc/sys/net
         self.manager.watch()  # starts a timer that sets it again if another program resets it
         for error in self.manager.errors.values():  # at most one, since only CONNTRACK is managed
-            return error.errno or errno.EIO, _hint(CONNTRACK)
+            return error.errno or errno.EIO, _hint(CONNTRACK, f"sysctl -w {dotted(CONNTRACK)}=1")
         return None
 
     def restore(self) -> None:
@@ -106,5 +132,5 @@ class FullnatSysctls:
         return run_in(self._namespace, lambda: read_sysctl(name))
 
 
-def _hint(name: str) -> str:
-    return f"FULLNAT needs {dotted(name)}=1, run `sysctl -w {dotted(name)}=1`"
+def _hint(name: str, command: str) -> str:
+    return f"FULLNAT needs {dotted(name)}=1, run `{command}`"

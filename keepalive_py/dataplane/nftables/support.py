@@ -14,7 +14,7 @@ BY_CONNECTIONS: Final = frozenset(("lc", "wlc", "sed", "nq", "lblc", "lblcr", "t
 SCHEDULERS: Final = HASHING | BY_CONNECTIONS | {"rr", "wrr", "fo", "none"}
 MAX_DESTINATIONS: Final = 4096  # of one service
 FTP_PORT: Final = 21
-REMEDY: Final = "a kernel with IPVS"
+REMEDY: Final = "a kernel with IPVS, without `--dataplane nftables`"
 
 
 def service_refusal(service: Service) -> str:
@@ -43,9 +43,3 @@ def substitutions(service: Service) -> Iterator[str]:
         yield f"lvs_sched {service.scheduler} runs as wrr"
     if SchedulerFlag.ONE_PACKET in service.flags and service.key.protocol in (Protocol.UDP, None):
         yield "ops has no effect"
-    if (
-        service.key.protocol is Protocol.TCP
-        and service.key.endpoint
-        and service.key.endpoint.port == FTP_PORT
-    ):
-        yield "the data connections of FTP are not translated, unless a rule sets the helper of conntrack"

@@ -28,6 +28,8 @@ from keepalive_py.kernel.codecs.nftables import DATA, VERDICT, Fields, number_in
 FAMILY_NAMES: Final = {1: "inet", 2: "ip", 3: "arp", 5: "netdev", 7: "bridge", 10: "ip6"}
 XT_NAT_STATES: Final = 0xC0
 XT_CT_NOTRACK: Final = 1
+XT_CT_HELPER_OFFSET: Final = 12  # of the name in struct xt_ct_target_info
+OBJECT_HELPER: Final = 3  # NFT_OBJECT_CT_HELPER
 XT_MULTIPORT_SOURCE: Final = 0
 XT_MULTIPORT_EITHER: Final = 2
 XT_ADDRTYPE_INVERT_DEST: Final = 2
@@ -47,6 +49,7 @@ class Change(enum.Enum):
     SNAT = "translates its source"
     REWRITE = "rewrites it"
     MARK = "marks it"
+    HELPER = "sets its helper of conntrack"
 
 
 CHANGES: Final = {  # by the name of an expression, or of a target of iptables
@@ -146,6 +149,10 @@ def change_of(rule: Rule) -> Change | None:
             flags = int.from_bytes(fields["info"][:2], sys.byteorder)
             if flags & XT_CT_NOTRACK:
                 return Change.NOTRACK
+            if fields["info"][XT_CT_HELPER_OFFSET]:
+                return Change.HELPER
+        if name == "objref" and number_in(fields, "type") == OBJECT_HELPER:
+            return Change.HELPER
         if is_store and name == "payload":
             return Change.REWRITE
         if is_store and name == "meta":

@@ -355,6 +355,9 @@ async def test_problems_come_from_the_kernel_in_use(plane, monkeypatch) -> None:
 
     assert (inserter.status(), replicator.status()) == ({}, {})
     assert problems() == [("udp_dropped", "UDP 192.0.2.1:53"), ("not_implemented", "")]
+    name, value = Components(*components).problems()[0].remedy.removeprefix("sysctl -w ").split("=")
+    settings[name.replace(".", "/")] = value
+    assert problems() == [("not_implemented", "")]
     settings.update(dict.fromkeys(settings, "0"))
     assert problems() == [("toa_not_inserted", ""), ("not_implemented", "")]
 

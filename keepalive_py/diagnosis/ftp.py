@@ -1,0 +1,106 @@
+"""Finds FTP services whose data connections are not translated, or whose sessions do not survive a failover.
+
+FTP names the address and port of each data connection in its dialogue. With NAT and FULLNAT, a *helper* in
+the kernel has to rewrite them: the module ip_vs_ftp for IPVS, which knows only NAT, or conntrack's helper for
+the nftables dataplane. DR and TUN change no address, and need none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from keepalive_py.config.blocks.session_replication import session_replication_of
+from keepalive_py.config.keywords.forwarding import TRANSLATED
+from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.nftables.support import FTP_PORT
+from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, possible_changes
+from keepalive_py.diagnosis.services import Service, services_of
+from keepalive_py.kernel.codecs.nft_rules import Change
+from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel.nft_ruleset import KernelRuleset
+from keepalive_py.net import DPVS, IPVS, NFTABLES, Protocol
+from keepalive_py.problem import Problem, merged
+from keepalive_py.wire.tcp import SYN
+
+KIND: Final = "setting_substituted"
+UNTRANSLATED: Final = "the data connections of FTP are not translated"
+NOT_REPLICATED: Final = "FTP sessions do not survive a failover, also with session_replication"
+ADD_HELPER: Final = (
+    "add a rule that sets conntrack's helper, as docs/services.md shows under `Balance FTP and TFTP`"
+)
+ON_NFTABLES: Final = "restart the daemon with `--dataplane nftables` and conntrack's FTP helper"
+
+
+def ftp_services(config: Config) -> list[Service]:
+    """Return the services on FTP's port that have NAT or FULLNAT."""
+    candidates = (
+        vs
+        for vs in config.virtual_servers
+        if vs.protocol is Protocol.TCP
+        and (vs.group is not None or (vs.endpoint and vs.endpoint.port == FTP_PORT))
+    )
+    return [
+        service
+        for service in services_of(config, candidates)
+        if service.key.endpoint and service.key.endpoint.port == FTP_PORT
+        if any(server.forwarding in TRANSLATED for server in service.servers)
+    ]
+
+
+def ftp_problems(config: Config, services: Sequence[Service], dataplane: str) -> list[Problem]:
+    """Return the problems of the `ftp_services`. It blocks, in the network namespace of the table. Raises
+    KeepaliveError, OSError."""
+    return merged(problem for service in services for problem in _problems(config, service, dataplane))
+
+
+def _problems(config: Config, service: Service, dataplane: str) -> Iterator[Problem]:
+    where = str(service.key)
+    if lack := _lack(service, dataplane):
+        yield Problem(KIND, UNTRANSLATED, where, *lack)
+    if dataplane != DPVS and session_replication_of(config.extensions) is not None:
+        remedy = "let clients connect again after a failover, and drain a node before you stop it"
+        yield Problem(KIND, NOT_REPLICATED, where, "the state of the FTP helper is not copied", remedy)
+
+
+def _lack(service: Service, dataplane: str) -> tuple[str, str] | None:
+    """Return the evidence and the remedy if nothing translates the data connections."""
+    if dataplane == NFTABLES:
+        return None if _has_helper_rule(service) else ("no rule sets a helper for the service", ADD_HELPER)
+    if dataplane != IPVS:
+        return "DPVS has no helper for FTP", "use DR or TUN"
+    if any(server.forwarding is Forwarding.FNAT for server in service.servers):
+        return (
+            "IPVS has no helper for FTP with FULLNAT",
+            f"use DR or TUN, NAT for passive FTP, or {ON_NFTABLES}",
+        )
+    # IPVS sends all ports of a persistent client to its FTP server, which is enough for passive FTP.
+    if service.vs.persistence_timeout or _has_ipvs_helper():
+        return None
+    return "IPVS has no helper for port 21", "modprobe ip_vs_ftp"
+
+
+def _has_ipvs_helper() -> bool:
+    """Read the helpers of IPVS, whose lines begin with the protocol and the port."""
+    lines = (thread_net() / "ip_vs_app").read_text().splitlines()
+    return any(line.split()[:2] == ["TCP", str(FTP_PORT)] for line in lines)
+
+
+def _has_helper_rule(service: Service) -> bool:
+    """Return whether a rule may set a helper for a client's SYN, before or after its translation."""
+
+    request = Packet(
+        family=service.key.family, protocol=Protocol.TCP, tcp_flags=SYN, state=NEW, target=service.address,
+        target_port=FTP_PORT,
+    )  # fmt: skip
+    server = service.servers[0].endpoint
+    translated = replace(request, target=server.address, target_port=server.port or FTP_PORT)
+    passages = ((Hook.PREROUTING, request), (Hook.PREROUTING, translated), (Hook.FORWARD, translated))
+    with contextlib.closing(KernelRuleset()) as ruleset:
+        return any(
+            change is Change.HELPER
+            for hook, packet in passages
+            for change, _ in possible_changes(ruleset, hook, packet)
+        )
