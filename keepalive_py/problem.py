@@ -97,7 +97,7 @@ class Problem:
         """Return the problem with the commands of its remedy directed into a namespace of ip-netns(8).
 
         The operator types them in the host's own namespace, where they would change the wrong network.
-        Commands for a server stay as they are.
+        Commands for a server or router stay as they are.
         """
         if not name or "/" in name:
             return self
@@ -105,7 +105,9 @@ class Problem:
         parts = []
         is_here = True
         for part in self.remedy.split("; "):
-            is_here = part.startswith("or here") or (is_here and "on the server" not in part)
+            is_here = part.startswith("or here") or (
+                is_here and not re.search("on the (server|router)", part)
+            )
             parts.append(re.sub(NETWORK_COMMAND, lambda found: found[1] + prefix, part) if is_here else part)
         return replace(self, remedy="; ".join(parts))
 

@@ -36,7 +36,7 @@ from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.host import full_conntrack
+from keepalive_py.diagnosis.host import ANY_CLIENT, full_conntrack
 from keepalive_py.diagnosis.network_remedies import hidden_address_command, routes_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link
 from keepalive_py.diagnosis.prober import Answer, Neighbour, Probe, Prober, TunnelEnds
@@ -414,7 +414,9 @@ class Path:
         if is_probe_lost and not has_served and not is_answering:
             how = "through another router" if is_detour else "not"
             return self._no_return_route(
-                f"the server answers {self.route.source} directly, but {vip} {how}", is_seen=True
+                f"the server answers {self.route.source} directly, but {vip} {how}",
+                ANY_CLIENT[self.service.key.family],
+                is_seen=True,
             )
         if self.method is Forwarding.FNAT:
             return None  # `findings` covers it, with the probes from the local addresses
@@ -444,7 +446,9 @@ class Path:
         if self.method is Forwarding.NAT and not has_passed:
             # SYNs with a forged source leave the same entries in IPVS, so only a lost probe confirms this.
             is_guessed = self._checks.has_ipvs and not is_probe_lost
-            return replace(self._no_return_route(evidence, is_seen=is_probe_lost), may_be_forged=is_guessed)
+            return replace(
+                self._no_return_route(evidence, clients[0], is_seen=is_probe_lost), may_be_forged=is_guessed
+            )
         host = "this node" if self.method in TRANSLATED else "the server"
         remedy = f"on {host}: check `ip route get {clients[0]}`, and the source filters of its routers"
         if self.method not in TRANSLATED:
@@ -454,13 +458,18 @@ class Path:
             self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy), may_be_forged=True
         )
 
-    def _no_return_route(self, evidence: str, *, is_seen: bool) -> Finding:
+    def _no_return_route(self, evidence: str, client: Address, *, is_seen: bool) -> Finding:
         """`is_seen` says that the answer to a probe from outside the server's subnet has not come back."""
         lacks = "has no" if is_seen else "may have no"
         what = f"the server {lacks} return route through this node, which NAT needs"
         remedy = f"on the server: ip route replace default via {self._gateway}"
-        if self.route.gateway:  # a router's default route through this node would make a loop
+        to_clients = self._host.route(client)
+        if self.route.gateway and to_clients is not None and to_clients.link == self.route.link:
+            # That router also leads to the clients, so its default route through this node would make a loop.
             remedy = f"use FNAT, or let the routers send the packets from {self._address} to this node"
+        elif self.route.gateway:
+            gateway = self._checks.remedies.gateway_for(self.route.gateway, self.route.source)
+            remedy = f"on the routers before the server: ip route replace default via {gateway}"
         return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)
 
 

@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 from lab.debian import LONG, Machine
 from lab.remedies import (
+    BY_ROUTER,
     DOCTOR,
     ON_SERVER,
     ROUTED_POOL,
@@ -22,7 +23,7 @@ from lab.remedies import (
 from lab.setups import OTHER, Setup, running
 from lab.site import service
 
-from keepalive_py.lab.waiting import equal
+from keepalive_py.lab.waiting import equal, eventually
 
 
 @pytest.mark.parametrize("name", names("nftables"))
@@ -80,3 +81,14 @@ def test_with_bgp_no_remedy_adds_a_static_route(tmp_path):
     assert "BGP sessions" in remedies["no_route"]
     assert on_server
     assert not [text for text in (*remedies.values(), *on_server) if re.search("route (add|replace)", text)]
+
+
+def test_the_router_of_the_clients_is_not_told_to_route_everything_to_the_node(tmp_path):
+    case = Case(
+        "no_return_route", DOCTOR, config=service("NAT", servers=("10.4.0.11",)),
+        servers=f"ip address add 10.4.0.11/32 dev lo; {BY_ROUTER}",
+        router="ip route add 10.4.0.11 via 10.2.0.11",
+    )  # fmt: skip
+    with faulty_site(tmp_path, case, "nftables") as farm:
+        ((_, problem),) = eventually(Visit(farm, case).reported, within=LONG, what=farm.daemon.tail)
+    assert problem["remedy"].startswith("use FNAT, or let the routers send the packets from 10.4.0.11")
