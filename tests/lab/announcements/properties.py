@@ -20,7 +20,7 @@ from lab.announcements.histories import (
     right_next_hops,
     right_takers_of_answers,
 )
-from lab.announcements.incidents import play_incidents
+from lab.announcements.incidents import PROMISED_GAP, play_incidents
 from lab.announcements.site import BYSTANDER_PORT, PORTS, answers
 from lab.announcements.violations import Violation, becomes_true
 
@@ -118,6 +118,9 @@ def take(site, earlier, step, record):
             served.add(port)
         elif nodes and all(world.reaches(node, port) for node in nodes):
             yield Violation("failed client", f"clients of port {port} fail")
+    if not all(map(world.has_uplink, site.numbers)):
+        # A node without `uplink` blocks sees only that its default route is gone, and waits for it.
+        becomes_true(lambda: not any(false_states(site, world, next_hops)), PROMISED_GAP + UPDATE_TIME)
     yield from false_states(site, world, next_hops)
     record.next_hops.append(next_hops)
     record.served.append(served)
