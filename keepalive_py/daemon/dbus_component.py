@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -72,7 +74,7 @@ class DbusComponent(Component):
         try:
             from keepalive_py.dbus.service import BusService
         except ImportError as error:
-            remedy = "pip install 'keepalive_py[dbus]', and reload"
+            remedy = f"run `{shlex.quote(sys.executable)} -m pip install 'dbus-fast>=5.2'`, and reload"
             self._missing = Problem("dbus_unavailable", "D-Bus needs dbus-fast", name, str(error), remedy)
             log.condition("dbus_unavailable", str(self._missing))
             return None

@@ -52,7 +52,7 @@ from keepalive_py.diagnosis.default_routes import (
 from keepalive_py.diagnosis.differences import DefeatedRules
 from keepalive_py.diagnosis.dpvs_watch import DpvsWatch
 from keepalive_py.diagnosis.expired_syns import ExpiredSyns
-from keepalive_py.diagnosis.ftp import ftp_problems, ftp_services
+from keepalive_py.diagnosis.ftp import ftp_problems, on_ftp_port
 from keepalive_py.diagnosis.half_open import (
     MIN_STUCK,
     UNPROVEN,
@@ -242,18 +242,14 @@ class Diagnosis(Component):
             self._paces["network"].share = BATCHED_CPU_SHARE if has_batches else CPU_SHARE
 
     async def _start_ftp_monitor(self, config: Config) -> None:
-        services = [] if self._fallback_reason else ftp_services(config)
-        if services:
-            watch = partial(self._watch_ftp, services)
-            await self._repeat("FTP", watch, INSPECTION_INTERVAL, awaits_first_run=True)
+        if not self._fallback_reason and any(on_ftp_port(config)):
+            await self._repeat("FTP", self._watch_ftp, INSPECTION_INTERVAL, awaits_first_run=True)
         elif "FTP" in self._monitors:
             self._monitors["FTP"].forget()
             self._problems["FTP"].forget()
 
-    async def _watch_ftp(self, services: list[Service]) -> float:
-        problems, cost = await self._in_thread(
-            partial(ftp_problems, self._config, services, self._dataplane.name)
-        )
+    async def _watch_ftp(self) -> float:
+        problems, cost = await self._in_thread(partial(ftp_problems, self._config, self._dataplane.name))
         self._set_problems("FTP", problems)
         return cost
 

@@ -8,12 +8,12 @@ the nftables dataplane. DR and TUN change no address, and need none.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.keywords.forwarding import TRANSLATED
-from keepalive_py.config.model import Config, Forwarding
+from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.nftables.support import FTP_PORT
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, possible_changes
@@ -31,29 +31,27 @@ NOT_REPLICATED: Final = "FTP sessions do not survive a failover, also with sessi
 ADD_HELPER: Final = (
     "add a rule that sets conntrack's helper, as docs/services.md shows under `Balance FTP and TFTP`"
 )
-ON_NFTABLES: Final = "restart the daemon with `--dataplane nftables` and conntrack's FTP helper"
+ON_NFTABLES: Final = (
+    "if no service needs IPVS: restart with `--dataplane nftables`, and set conntrack's helper"
+)
 
 
-def ftp_services(config: Config) -> list[Service]:
-    """Return the services on FTP's port that have NAT or FULLNAT."""
-    candidates = (
-        vs
-        for vs in config.virtual_servers
-        if vs.protocol is Protocol.TCP
-        and (vs.group is not None or (vs.endpoint and vs.endpoint.port == FTP_PORT))
-    )
-    return [
-        service
-        for service in services_of(config, candidates)
-        if service.key.endpoint and service.key.endpoint.port == FTP_PORT
-        if any(server.forwarding in TRANSLATED for server in service.servers)
-    ]
+def on_ftp_port(config: Config) -> Iterator[VirtualServer]:
+    """Yield the virtual servers that have FTP's port, whatever servers their pools have at present."""
+    for vs in config.virtual_servers:
+        ports = [vs.endpoint.port] if vs.endpoint else [member.port for member in config.members_of(vs)]
+        if vs.protocol is Protocol.TCP and FTP_PORT in ports:
+            yield vs
 
 
-def ftp_problems(config: Config, services: Sequence[Service], dataplane: str) -> list[Problem]:
-    """Return the problems of the `ftp_services`. It blocks, in the network namespace of the table. Raises
-    KeepaliveError, OSError."""
-    return merged(problem for service in services for problem in _problems(config, service, dataplane))
+def ftp_problems(config: Config, dataplane: str) -> list[Problem]:
+    """It blocks, in the network namespace of the table. Raises KeepaliveError, OSError."""
+    problems: list[Problem] = []
+    for service in services_of(config, on_ftp_port(config)):
+        is_ftp = service.key.endpoint is not None and service.key.endpoint.port == FTP_PORT
+        if is_ftp and any(server.forwarding in TRANSLATED for server in service.servers):
+            problems += _problems(config, service, dataplane)
+    return merged(problems)
 
 
 def _problems(config: Config, service: Service, dataplane: str) -> Iterator[Problem]:
@@ -61,7 +59,7 @@ def _problems(config: Config, service: Service, dataplane: str) -> Iterator[Prob
     if lack := _lack(service, dataplane):
         yield Problem(KIND, UNTRANSLATED, where, *lack)
     if dataplane != DPVS and session_replication_of(config.extensions) is not None:
-        remedy = "let clients connect again after a failover, and drain a node before you stop it"
+        remedy = "let clients connect again after a failover or a drain of the node"
         yield Problem(KIND, NOT_REPLICATED, where, "the state of the FTP helper is not copied", remedy)
 
 
@@ -70,11 +68,11 @@ def _lack(service: Service, dataplane: str) -> tuple[str, str] | None:
     if dataplane == NFTABLES:
         return None if _has_helper_rule(service) else ("no rule sets a helper for the service", ADD_HELPER)
     if dataplane != IPVS:
-        return "DPVS has no helper for FTP", "use DR or TUN"
+        return "DPVS has no helper for FTP", "use DR or TUN, with persistence_timeout"
     if any(server.forwarding is Forwarding.FNAT for server in service.servers):
         return (
             "IPVS has no helper for FTP with FULLNAT",
-            f"use DR or TUN, NAT for passive FTP, or {ON_NFTABLES}",
+            f"use NAT for passive FTP, or DR or TUN with persistence_timeout; or, {ON_NFTABLES}",
         )
     # IPVS sends all ports of a persistent client to its FTP server, which is enough for passive FTP.
     if service.vs.persistence_timeout or _has_ipvs_helper():

@@ -34,7 +34,7 @@ from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, forwards_f
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.firewall import Packet
 from keepalive_py.diagnosis.firewall_remedies import accepting_command, packets_like, too_big_errors
-from keepalive_py.diagnosis.ftp import ADD_HELPER
+from keepalive_py.diagnosis.ftp import ADD_HELPER, ON_NFTABLES
 from keepalive_py.diagnosis.host import full_conntrack, rp_filter_drops, sysctl_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, legacy_tables
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed
@@ -59,7 +59,6 @@ MISDIRECTED: Final = {
 LAST_RESORTS: Final = ("not_balanced", "cause_unknown")
 NETDEV: Final = 5  # NFPROTO_NETDEV
 TFTP_PORT: Final = 69
-TFTP_WITH_IPVS: Final = "restart the daemon with `--dataplane nftables` and conntrack's TFTP helper"
 FULL_SIZE: Final = 1500  # bytes; more data than this takes a packet of the usual MTU
 
 
@@ -270,7 +269,7 @@ class TraceChecks:
         what = "the server answers from another port, so its answers are not translated"
         remedy = f"on the server: answer from port {asked.port}"
         if self._virtual.port == TFTP_PORT:
-            remedy = TFTP_WITH_IPVS if self._checks.has_ipvs else ADD_HELPER
+            remedy = ON_NFTABLES if self._checks.has_ipvs else ADD_HELPER
         evidence = f"the request went to port {asked.port}; {self._reader.describe(answer)}"
         return self._failed(Step.RETURN_PATH, "answer_from_other_port", what, evidence, remedy)
 

@@ -13,7 +13,7 @@ def test_only_ftp_with_fullnat_is_a_problem(tmp_path):
         site.start(ftp("FNAT"))
         (problem,) = site.daemon.status()["problems"]
         assert problem["evidence"] == "IPVS has no helper for FTP with FULLNAT"
-        assert "use DR or TUN, NAT" in problem["remedy"]
+        assert "use NAT for passive FTP" in problem["remedy"]
         for method in ("NAT", "DR"):
             site.daemon.config.write_text(ftp(method))
             site.daemon.reload_and_wait()

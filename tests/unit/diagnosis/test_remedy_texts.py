@@ -127,7 +127,7 @@ REPLICATION = "session_replication {\nmember 10.2.0.1\nmember 10.2.0.2\ncertific
         ("ipvs", "NAT", False, "", ["modprobe ip_vs_ftp"]),
         ("ipvs", "NAT", True, "", []),
         ("ipvs", "NAT", True, REPLICATION, ["let clients connect again"]),
-        ("ipvs", "FNAT", True, REPLICATION, ["use DR or TUN, NAT", "let clients connect again"]),
+        ("ipvs", "FNAT", True, REPLICATION, ["use NAT for passive FTP", "let clients connect again"]),
         ("ipvs", "DR", False, REPLICATION, []),
         ("dpvs", "FNAT", False, "", ["use DR or TUN"]),
     ],
@@ -140,7 +140,7 @@ def test_each_limit_of_ftp_has_its_own_remedy(
     )
     monkeypatch.setattr(ftp, "thread_net", lambda: tmp_path)
     config = loaded(service(method, port=21).replace("100 80", "100 21") + more).config
-    problems = ftp.ftp_problems(config, ftp.ftp_services(config), dataplane)
+    problems = ftp.ftp_problems(config, dataplane)
     assert [
         problem.remedy[: len(start)] for problem, start in zip(problems, remedies, strict=True)
     ] == remedies
