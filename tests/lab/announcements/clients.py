@@ -19,7 +19,10 @@ SENDERS = {
     "flood": (range(100, 116), 500, PORTS[:1], "drop"),
 }
 BURSTS = 20  # each second
-MAX_TIME = 5 * TIMEOUT  # s for which any of them sends
+MAX_TIME = 10 * TIMEOUT  # s for which any of them sends
+# Each client has its own port, below the kernel's range. A reused one could meet the half-open entry that an
+# earlier fault has left, and fail for that fault.
+FIRST_PORT = 10000
 
 
 @contextlib.contextmanager
@@ -43,11 +46,13 @@ class Clients:
     async def arrive(self):
         chance = random.Random(0)
         while True:
-            self._began_at[asyncio.create_task(self._is_served())] = time.monotonic()
+            self._began_at[asyncio.create_task(self._is_served(FIRST_PORT + len(self._began_at)))] = (
+                time.monotonic()
+            )
             await asyncio.sleep(chance.expovariate(RATE))  # a fixed rhythm could match the scheduler's
 
-    async def _is_served(self):
-        source = (self._site.address(1, network=9), 0)
+    async def _is_served(self, port):
+        source = (self._site.address(1, network=9), port)
         with contextlib.suppress(OSError):
             async with asyncio.timeout(CLIENT_TIMEOUT):
                 reader, writer = await asyncio.open_connection(self._site.vip, PORTS[0], local_addr=source)
