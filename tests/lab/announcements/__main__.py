@@ -6,7 +6,8 @@ import argparse
 import sys
 import time
 from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 
 from keepalive_py.lab.waiting import LabError
 from lab.announcements.histories import generate
@@ -51,8 +52,9 @@ def main():
     parser.add_argument("--only-incidents", action="store_true", help="leave out the steps before them")
     args = parser.parse_args()
     totals = Counter()
-    with ThreadPoolExecutor(args.jobs) as pool:
-        for counts in pool.map(lambda seed: evaluate(seed, args), range(args.first, args.first + args.count)):
+    # A history's clients and servers are threads. In one process, those of another's flood would starve them.
+    with ProcessPoolExecutor(args.jobs) as pool:
+        for counts in pool.map(partial(evaluate, args=args), range(args.first, args.first + args.count)):
             totals.update(counts)
     for name, count in sorted(totals.items()):
         print(f"{count:4} {name}")
