@@ -48,6 +48,7 @@ nav:
       - BFD: bfd.md
       - Cluster: cluster.md
       - BGP: bgp.md
+      - Your own BIRD or FRR file: bgp-own-file.md
       - Session replication: replication.md
       - etcd: etcd.md
   - Operation:
@@ -71,6 +72,7 @@ nav:
   - Reference:
       - Glossary: glossary.md
       - Requirements: requirements.md
+      - Features by dataplane: dataplanes.md
       - Syntax: syntax.md
       - Keywords: reference.md
       - Commands: commands.md

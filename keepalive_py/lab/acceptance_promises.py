@@ -1,6 +1,6 @@
 """The steps of the acceptance test for what the manual promises about traffic, on every dataplane.
 
-Each step has a row in the table of features in docs/fullnat.md, and returns a line for the report.
+Each step has a row in the table of `lab accept` in docs/commands.md, and returns a line for the report.
 
 Where a dataplane cannot keep a promise, the daemon must refuse the change. The step then requires three
 things: the refusal, that it has changed nothing, and that forcing the change does what the refusal says.

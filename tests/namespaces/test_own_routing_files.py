@@ -18,7 +18,7 @@ from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.routing import PROCESSES, BirdProcess, kill_processes, spawn
 from keepalive_py.lab.waiting import equal, eventually
 
-MANUAL = (Path(__file__).parents[2] / "docs/bgp.md").read_text().partition("### Lower the routes")[2]
+MANUAL = (Path(__file__).parents[2] / "docs/bgp-own-file.md").read_text().partition("## Lower the routes")[2]
 SWITCH = """
 router id 10.2.0.254;
 protocol device {{ }}

@@ -17,7 +17,7 @@ from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.routing import PROCESSES
 from keepalive_py.lab.waiting import equal
 
-MANUAL = (Path(__file__).parents[2] / "docs/bgp.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs/bgp-own-file.md").read_text()
 TIMEOUT = 60.0  # s
 NODE_AS, ROUTER, SERVER = 65101, 8, 9  # the last two number their links, like the nodes
 NEIGHBOUR = """
@@ -238,7 +238,7 @@ def test_a_local_address_is_exported_although_it_is_on_an_interface(kind):
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("kind", PROCESSES)
 def test_the_local_routes_of_the_manual_follow_their_interface(kind, version):
-    section = re.search(r"(?s)### Local routes in your own file\n(.*?)\n## ", MANUAL)[1]
+    section = re.search(r"(?s)## Local routes in your own file\n(.*)", MANUAL)[1]
     if version == 6:
         section = re.sub(r"\bip(v4)?\b", "ipv6", section).replace("le 32", "le 128")
         section = re.sub(r"\b(local_routes|LOCAL)\b", r"\g<1>6", section)

@@ -283,7 +283,7 @@ def test_a_wrong_address_or_route_is_an_error(line):
 
 
 def test_each_promise_has_a_row_in_the_table_of_features():
-    manual = (Path(__file__).parents[3] / "docs/fullnat.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/commands.md").read_text()
     assert [name for name in Promises(Mock(), ()).steps() if f"\n| {name}: " not in manual] == []
 
 

@@ -9,11 +9,8 @@ NO_GUIDES = {
     "architecture", "commands", "development", "kernel", "measurements", "problems",
     "reference", "reference-api", "reference-differences", "reference-kit", "reference-library",
 }  # fmt: skip
-STILL_TOO_LONG = {
-    "bgp", "diagnosis", "dying-servers", "fullnat",
-}  # fmt: skip
 
 
 def test_no_guide_has_more_than_its_words():
     too_long = {page.stem for page in DOCS.glob("*.md") if len(page.read_text().split()) > MAX_WORDS}
-    assert too_long - READ_THROUGH - NO_GUIDES == STILL_TOO_LONG
+    assert too_long - READ_THROUGH - NO_GUIDES == set()
