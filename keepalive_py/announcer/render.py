@@ -16,7 +16,7 @@ import re
 import shutil
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from ipaddress import ip_address, ip_network
+from ipaddress import IPv6Network, ip_address, ip_network
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -40,6 +40,7 @@ TEMPLATES: Final = Path(__file__).parent / "templates"
 HOST_PREFIX_LENGTHS: Final = {4: 32, 6: 128}
 DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 WITHOUT_KERNEL_ROUTES: Final = ("exabgp", "gobgp")
+MAX_DYNAMIC_NAME: Final = 48  # characters in BIRD's `dynamic name`, which starts the sessions' names
 
 Families = dict[int, list[Network]]  # prefixes by IP version, 4 or 6
 Neighbour = TypeVar("Neighbour", bound=Address | Network)
@@ -86,6 +87,7 @@ def render(
         undefined=jinja2.StrictUndefined, trim_blocks=True, lstrip_blocks=True, keep_trailing_newline=True
     )
     environment.filters["bird_names"] = protocol_names
+    environment.filters["bird_address"] = bird_address
     environment.filters["session_name"] = session_name
     environment.filters["community"] = format_community
     if daemon == "exabgp" and template is None:
@@ -168,8 +170,10 @@ def _switch_values(
 ) -> dict[str, Any]:
     """Return the switch's view: its peers are the nodes, and it has only the IP versions of its sessions.
 
-    Nothing in it depends on the node that renders it or on the order of the options, because a routing
-    daemon restarts a session whose name changes, and all sessions if the router ID changes.
+    A routing daemon restarts a session whose name changes, and all sessions if the router ID changes. So
+    nothing depends on the order of the options, and only the default of the router ID depends on the node
+    that renders the file. The switch cannot be left to choose its ID: it may take an address that its mate
+    has too, or have no address yet.
     """
     peers = peers_of(block, families, switch)
     for peer in peers.values():
@@ -180,7 +184,8 @@ def _switch_values(
     check_neighbours(switch, peers, local.ranges)
     nodes = [node for peer in peers.values() for node in nodes_of(peer, switch)]
     first = next(iter(peers.values()))
-    chosen_id = router_id([switch.router_id, first.address, _last_32_bits(first.address)])
+    named = peer_of(block, switch.peer).address
+    chosen_id = router_id([switch.router_id, named, _last_32_bits(named)])
     return {
         "nodes": nodes,
         "mates": _ordered(mate for mate in switch.mates if mate.version in peers),
@@ -189,8 +194,6 @@ def _switch_values(
         "has_bfd": any(peer.bfd for peer in peers.values()),
         "switch_as": first.remote_as,
         "router_id": chosen_id,
-        # The switch may have another address towards each node. So with IPv4 it chooses its ID itself.
-        "writes_router_id": switch.router_id is not None or 4 not in peers,
         "families": {version: families[version] for version in peers},
         "peers": nodes,
     }
@@ -232,12 +235,22 @@ def companions_of(block: BgpAnnouncer, families: Families, first: BgpPeer) -> li
 
 
 def session_name(neighbour: Address | Network, role: str) -> str:
-    """Return a name such as node_10_0_1_2."""
-    return f"{role}_{re.sub(r'[.:/]', '_', str(neighbour))}"
+    """Return a name such as node_10_0_1_2, which BIRD accepts."""
+    text = str(neighbour)
+    if isinstance(neighbour, IPv6Network) and len(f"{role}_{text}_") > MAX_DYNAMIC_NAME:
+        text = neighbour.exploded.replace(":", "")
+    return f"{role}_{re.sub(r'[^0-9A-Za-z]', '_', text)}"
+
+
+def bird_address(address: Address) -> str:
+    """Return an address in BIRD's syntax, in which an interface such as eth0.10 needs quotes."""
+    host, _, interface = str(address).partition("%")
+    return f"{host}%'{interface}'" if interface else host
 
 
 def _ordered(neighbours: Iterable[Neighbour]) -> list[Neighbour]:
-    return sorted(set(neighbours), key=lambda neighbour: (neighbour.version, neighbour))
+    by_text = sorted(set(neighbours), key=str)  # orders the same link-local address on several interfaces
+    return sorted(by_text, key=lambda neighbour: (neighbour.version, neighbour))
 
 
 def needs_interface(peer: BgpPeer) -> bool:
@@ -387,5 +400,5 @@ def router_id(candidates: Sequence[Address | None]) -> Address:
 
 
 def _last_32_bits(address: Address) -> Address:
-    """Return the last 32 bits as an IPv4 address: the router ID of a switch that has only IPv6."""
+    """Return the last 32 bits as an IPv4 address: the router ID of a switch with an IPv6 peer."""
     return ip_address(int(address) & 0xFFFFFFFF)

@@ -114,6 +114,17 @@ def test_the_switch_s_configuration_is_right(kind: str, peer: str, tmp_path: Pat
     check(kind, rendered(f"{HEAD}{TEXTS['both']}}}\n", kind, SWITCHES[peer]), tmp_path)
 
 
+@pytest.mark.parametrize("interface", ["eth4", "eth0.10", "a-long-name-015"])
+def test_bird_takes_neighbours_on_a_link_and_long_prefixes_of_servers(interface: str, tmp_path: Path) -> None:
+    neighbours = (ip_address(f"fe80:1111:2222:3333:4444:5555:6666:7777%{interface}"),)
+    networks = ("2001:db8:3::/64", "2001:1db8:1234:5678:9abc:def0:1234:0/112")
+    networks += tuple(f"2001:1db8:1234:5678:9abc:def0:1234:{last}/124" for last in ("1110", "1120"))
+    switch = Switch("tor2", neighbours, neighbours, None, neighbours, tuple(map(ip_network, networks)))
+    replication = "member 10.3.0.1\nmember 10.3.0.2\ncertificate /c\nkey /k\nlocal_range fd00:200::/32"
+    text = f"{HEAD}{TEXTS['both']}}}\nsession_replication {{\n{replication}\n}}\n"
+    check("bird", rendered(text, "bird", switch), tmp_path)
+
+
 @pytest.mark.parametrize("kind", ROUTING_DAEMONS)
 def test_the_check_finds_a_mistake(kind: str, tmp_path: Path) -> None:
     text = rendered(f"{HEAD}{TEXTS['v4']}}}\n", kind)

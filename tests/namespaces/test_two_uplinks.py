@@ -6,6 +6,7 @@ import json
 import re
 import tempfile
 import textwrap
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 
@@ -198,7 +199,8 @@ def test_each_direction_leaves_a_silent_link(kind, version, switch_as):
 
 def test_retiring_the_node_that_has_rendered_a_switch_keeps_the_session_of_another():
     with Network(4) as net:
-        first = Switch("switch1", others=(ip_address(net.address(1, 2, 2)),))
+        alone = Switch("switch1", router_id=ip_address("10.0.1.1"))
+        first = replace(alone, others=(ip_address(net.address(1, 2, 2)),))
         net.start("bird", net.switch[1], rendered(net.config(1, ""), "bird", first))
         for n in (1, 2):
             net.start("bird", net.host[n], rendered(net.config(n, ""), "bird"))
@@ -208,7 +210,7 @@ def test_retiring_the_node_that_has_rendered_a_switch_keeps_the_session_of_anoth
         sockets = ["ss", "-Htn", "state", "established", "dst", net.address(1, 2, 2)]
         ports = net.switch[1].output(sockets).split()[2:]
         _, switch = net.routers[net.switch[1]]
-        switch.config.write_text(rendered(net.config(2, ""), "bird", Switch("switch1")))
+        switch.config.write_text(rendered(net.config(2, ""), "bird", alone))
         switch.query("configure")
         equal(lambda: net.routes(net.switch[1]).get(net.vip), {"eth2"}, within=TIMEOUT, what="one session")
         assert net.switch[1].output(sockets).split()[2:] == ports != []

@@ -89,7 +89,7 @@ def test_each_node_renders_the_same_file_for_a_switch(run, kind):
         options += [
             f"--mate 10.0.0.{each} --upstream 10.8.0.{each} --servers 10.{each}.0.0/24" for each in mates
         ]
-        return run(node_text(n), f"{kind} --switch tor {' '.join(options)}")
+        return run(node_text(n), f"{kind} --switch tor --router-id 10.0.0.1 {' '.join(options)}")
 
     first = rendered_on(1, (2, 3), (4, 5))
     assert first == rendered_on(3, (3, 2, 1), (5, 4))
@@ -110,3 +110,11 @@ def test_peers_without_an_uplink_are_one_switch_only_if_both_are_named(run):
     assert "node_fd00_1_2__2" in run(text, "bird --switch tor --switch tor6 --node fd00:1:2::2").out
     other_as = text.replace("65000", "65001", 1)
     assert "are not one switch" in run(other_as, "bird --switch tor --switch tor6", status=1).err
+
+
+@pytest.mark.parametrize(("kind", "line"), [("bird", "router id {};"), ("frr", " bgp router-id {}")])
+def test_a_switch_always_has_a_router_id_and_a_note_if_it_depends_on_the_node(run, kind, line):
+    out, err = run(node_text(2), f"{kind} --switch tor")
+    assert (line.format("10.1.2.1") in out.splitlines(), "set --router-id" in err) == (True, True)
+    out, err = run(node_text(2), f"{kind} --switch tor --router-id 10.0.0.1")
+    assert (line.format("10.0.0.1") in out.splitlines(), "--router-id" in err) == (True, False)

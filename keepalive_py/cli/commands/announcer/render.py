@@ -58,8 +58,8 @@ VERSION_LEFT_OUT = (
 )
 NODE_LEFT_OUT = "note: --node gives fewer addresses of one IP version than of the other"
 DERIVED_ID = (
-    "note: the router id comes from the switch's address towards this node; set --router-id, so that it "
-    "differs between the switches, and is the same whichever node renders the file"
+    "note: the router id comes from the switch's address towards this node; set --router-id, a "
+    "different one for each switch, so that the sessions stay up when another node renders the file"
 )
 HOST_ROUTE = (
     "note: FRR cannot withdraw the local address {address} while it is on an interface; "
@@ -101,7 +101,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--router-id",
         type=parse_address,
         metavar="ADDRESS",
-        help="with --switch: set its router id, which it otherwise chooses among its IPv4 addresses",
+        help="with --switch: set its router id, which otherwise comes from the address of PEER",
     )
     parser.add_argument(
         "--template", dest="routing_template", metavar="FILE", help="use this Jinja2 template"
@@ -193,7 +193,7 @@ def switch_notes(config: Config, block: BgpAnnouncer, switch: Switch) -> Iterato
                 yield VERSION_LEFT_OUT.format(version=companion.address.version, name=companion.name)
     if len({len(nodes_of(peer, switch)) for peer in peers.values()}) > 1:
         yield NODE_LEFT_OUT
-    if 4 not in peers and switch.router_id is None:
+    if switch.router_id is None:
         yield DERIVED_ID
 
 
