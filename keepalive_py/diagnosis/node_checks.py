@@ -243,6 +243,8 @@ class NodeChecks:
         """
         if service.local[address] or address in self.managed:  # the daemon adds it to an interface
             return None
+        if service.vs.ha_suspend and service.address is not None and not self.host.is_local(service.address):
+            return None  # another program may move it here together with the virtual address
         subnet = self.host.subnet_of(address)
         if subnet is None or self.host.is_local(address):
             return None

@@ -80,10 +80,11 @@ def _local_addresses(config: Config) -> dict[Address, None]:
 def _exclusive_addresses(config: Config) -> dict[Address, None]:
     """Return the local addresses that no other node may use, as an ordered set.
 
-    On a node with VRRP these are only those of the services that BGP announces. Any other service may get its
-    clients through a VRRP address, so that only one node of the pair uses its local addresses at a time.
+    On a node of a pair these are only those of the services that BGP announces. Any other service may get its
+    clients through an address that moves, so that only one node uses its local addresses at a time. VRRP
+    moves that address, or with `ha_suspend` another program.
     """
-    if not config.vrrp_instances:
+    if not config.vrrp_instances and not any(vs.ha_suspend for vs in config.virtual_servers):
         return _local_addresses(config)
     of_vrrp = {line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses}
     blocks = [

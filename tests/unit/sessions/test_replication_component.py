@@ -54,3 +54,11 @@ def test_only_a_pair_may_share_local_addresses(blocks: str, is_exclusive: bool) 
     block = session_replication_of(config.extensions)
     settings = component.settings_of(config, block, ip_address("10.3.0.1"), ())
     assert settings.exclusive_addresses == (ip_address("10.200.1.1").packed,) * is_exclusive
+
+
+@pytest.mark.parametrize(("blocks", "is_exclusive"), [("", False), (BGP, True)])
+def test_a_pair_whose_addresses_another_program_moves_may_share_them(blocks: str, is_exclusive: bool) -> None:
+    config = loaded(FULLNAT.replace("lb_algo rr", "lb_algo rr\nha_suspend") + blocks).config
+    block = session_replication_of(config.extensions)
+    settings = component.settings_of(config, block, ip_address("10.3.0.1"), ())
+    assert settings.exclusive_addresses == (ip_address("10.200.1.1").packed,) * is_exclusive
