@@ -19,10 +19,11 @@ from keepalive_py.observer.targets import Members
 
 MAX_ROUND_TRIP: Final = 1.0  # s; a later answer is the answer to a repeated SYN
 
-# A client's wait is usual up to this multiple of the server's round trip. The shortest of several round trips
-# counts, because a stall can lengthen one. They are forgotten after a time, since a server that is not
-# suspected is not probed, and so could become faster unnoticed.
+# A client's wait is usual up to this multiple of the longest of the server's latest round trips. A stall can
+# lengthen one, so that counts only up to MAX_SPREAD times the shortest. They are forgotten after a time,
+# since a server that is not suspected is not probed, and so could become faster unnoticed.
 USUAL_ROUND_TRIPS: Final = 1.25
+MAX_SPREAD: Final = 2
 MEASUREMENTS: Final = 3
 MEASUREMENT_TIME: Final = 120.0  # s
 
@@ -58,7 +59,7 @@ class HostAnswers:
         measured = self._measured.get(host, ())
         if len(measured) < MEASUREMENTS or not self.has_answered(host, since=now - MEASUREMENT_TIME):
             return 0.0
-        return USUAL_ROUND_TRIPS * min(measured)
+        return USUAL_ROUND_TRIPS * min(max(measured), MAX_SPREAD * min(measured))
 
     def has_answered(self, host: bytes, *, since: float) -> bool:
         return self._answered_at.get(host, -math.inf) > since

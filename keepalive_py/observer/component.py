@@ -236,8 +236,25 @@ class Observer(Component):
                 if server.ejection is not None:
                     where = _location(service, server)
                     yield Problem(
-                        "server_ejected", what, where, str(server.ejection), _remedy(server.ejection)
+                        "server_ejected",
+                        what,
+                        where,
+                        str(server.ejection),
+                        self._remedy(service, server.ejection),
                     )
+
+    def _remedy(self, service: ServiceState, ejection: Ejection) -> str:
+        local = ejection.local_address
+        if local is None:
+            return "fix the server; it returns by itself"
+        if not self._pools.gets_answers(service.vs, local):
+            return (
+                f"none; whether the server works again is unknown until this node gets the answers to {local}"
+            )
+        return (
+            f"give the server a route to {local} through this node, and admit that address in its firewall; "
+            "it returns by itself"
+        )
 
     def _find_alone(self) -> set[ServerState]:
         """Return each server that is the only usable one of a service with `redispatch`.
@@ -302,15 +319,6 @@ def _find_unobservable(config: Config) -> list[Problem]:
         for vs in config.virtual_servers
         if vs.observe_clients and not all(map(is_observable, vs.real_servers))
     ]
-
-
-def _remedy(ejection: Ejection) -> str:
-    if ejection.local_address is None:
-        return "fix the server; it returns by itself"
-    return (
-        f"give the server a route to {ejection.local_address} through this node, and admit that address in "
-        "its firewall; it returns by itself"
-    )
 
 
 def _location(service: ServiceState, server: ServerState) -> str:

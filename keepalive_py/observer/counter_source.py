@@ -166,6 +166,10 @@ class CounterSource(Sockets):
             if self._members.of(target):
                 yield target
 
+    def refusing(self) -> list[Target]:
+        """Return nothing, because the counters do not show refusals."""
+        return []
+
     async def local_waits(self, usual_wait: Callable[[Target], float]) -> list[Target]:
         """Return nothing, because the counters do not show which clients wait."""
         return []
@@ -200,7 +204,7 @@ class CounterSource(Sockets):
         return verdict
 
     async def move_clients(
-        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+        self, targets: Collection[Target], waited: float, hurried: Callable[[], Collection[Target]] = tuple
     ) -> None:
         """Give waiting clients another server. The earliest of them has `waited` for so many seconds."""
         if self._reschedule is not None:

@@ -78,6 +78,7 @@ SYNS_PER_PROBE: Final = 12
 # twice PROBE_TIME plus three round trips.
 PROBE_TIME: Final = 0.225
 DIRECT_PROBE_TIME: Final = 0.1
+SYN_SPACING: Final = PROBE_TIME / SYNS_PER_PROBE
 # For how long we wait for another server to pass, beyond two of its round trips.
 OTHER_SERVERS_TIMEOUT: Final = 0.45
 # A target that has completed a handshake so recently is not examined.
@@ -87,10 +88,6 @@ MIN_IDLE_TIME: Final = 0.05
 BUSY_EXAMINATIONS: Final = 10
 MIN_SYN_AGE: Final = 0.05
 
-# While a server is probed again from a local address, it gets so few SYNs from the node's own, and must
-# answer one. An overloaded server drops both kinds, and is left to the usual examination, which heeds its
-# clients.
-CONTROL_SYNS: Final = 3
 
 # The time between two probes of a target grows with the age of its fault, within these bounds: it is
 # 0.1 s up to an age of 2 s, 1 s at 20 s, and 5 s from 100 s on.
@@ -240,6 +237,7 @@ class TargetState:
     # The length of the last pause, in seconds. It is reset to 0 when the target serves a client.
     last_pause: float = 0.0
     ignore_refusals_until: float = -math.inf
+    lost_syn_at: float = -math.inf  # when it last left a SYN of its examination unanswered
 
     @property
     def ejection_cause(self) -> Evidence:
@@ -291,6 +289,7 @@ class FailureDetector:
         self._all_silent_at: dict[ServiceState, float] = {}  # when no server of a pool answered a probe
         self._waiting: Mapping[Target, float] = {}  # of the last poll
         self._waiting_since: dict[Target, float] = {}  # for the same targets
+        self._refusing: Container[Target] = ()
         self._with_source: dict[Target, set[Target]] = {}  # the targets with a source, by that without it
 
     # ------------------------------------------------------------ what the caller reports
@@ -332,9 +331,10 @@ class FailureDetector:
         self._active = {target: others for target, others in self._active.items() if target in self._states}
         self._readmit_unobserved_servers(step)
 
-    def on_poll(self, step: Step, waiting: Mapping[Target, float]) -> None:
+    def on_poll(self, step: Step, waiting: Mapping[Target, float], refusing: Container[Target] = ()) -> None:
         """Act on the time that has passed. `waiting` has the targets that owe a client an answer, each with
-        the age of its last SYN."""
+        the age of its last SYN. Those that are `refusing` clients are suspected however distant they are."""
+        self._refusing = refusing
         waiting_before = self._waiting
         self._waiting = waiting
         since = self._waiting_since
@@ -364,12 +364,22 @@ class FailureDetector:
         """Handle the result of a probe that took so many seconds. An answer can still follow a timeout."""
         self._answers.note(target.host, verdict, took, step.now)
         if target in self._active and self.members.of(target):
+            state = self._states[target]
+            is_first_syn_answered = (
+                isinstance(verdict, Passed) and step.now - took < state.probed_at + SYN_SPACING
+            )
+            if not is_first_syn_answered:
+                state.lost_syn_at = step.now
             self._on_suspect_result(step, target, verdict)
         if isinstance(verdict, Passed):
             # The target may also be the other server for which examinations of suspects wait.
             for suspect, others in self._active.items():
                 if others and target in others and self.members.of(suspect) and self.members.of(target):
                     self._on_other_server_passed(step, suspect, target, took)
+
+    def has_distant(self, targets: Iterable[Target], now: float) -> bool:
+        """Return whether the usual wait for one of these targets would delay its examination."""
+        return any(self._answers.usual_wait(target.host, now) > MIN_SYN_AGE for target in targets)
 
     def is_awaited(self, target: Target) -> bool:
         return target in self._waiting
@@ -380,7 +390,7 @@ class FailureDetector:
 
     def usual_wait(self, target: Target, now: float) -> float:
         """Return for how long a client waits for the target although nothing is wrong."""
-        return self._answers.usual_wait(target.host, now)
+        return 0.0 if target in self._refusing else self._answers.usual_wait(target.host, now)
 
     def with_trusted_pools(
         self, targets: Iterable[Target], unwritten: Iterable[Target], now: float
@@ -517,8 +527,9 @@ class FailureDetector:
         state.advance(Trigger.SUSPECTED)
         state.ejection_ends_at = ejection_ends_at
         self._active[target] = set()
-        # The usual wait has passed already, so it delays no ejection.
-        grace = max(0.0, self._round_trip(target) - self.usual_wait(target, step.now))
+        # The usual wait has passed already, and must not delay the ejection of a silent server.
+        waited = self.usual_wait(target, step.now) if target in self._waiting else 0.0
+        grace = max(0.0, self._round_trip(target) - waited)
         self._probe_suspect(step, target, grace=grace)
 
     def _probe_suspect(self, step: Step, target: Target, *, grace: float) -> None:
@@ -553,10 +564,8 @@ class FailureDetector:
         elif state.stage is Stage.PROBING_AGAIN:
             service, _ = self._largest_pool_of(target)
             all_silent_at = self._all_silent_at.get(service, -math.inf)
-            if target.source is not None and not self._answers.has_answered(
-                target.host, since=state.probed_at
-            ):
-                self._clear(step, target)  # it does not answer the node's own address either
+            if target.source is not None and not self._answers_own_address(target):
+                self._clear(step, target)
             elif fault is Reason.REFUSED or step.now - all_silent_at > NODE_FAULT_TIME:
                 self._on_second_probe_failed(step, target, fault)
             else:
@@ -565,6 +574,17 @@ class FailureDetector:
                 self._clear(step, target)
         elif state.stage is Stage.FAILED and fault is not Reason.TIMEOUT:
             state.by_probes.fault = fault
+
+    def _answers_own_address(self, target: Target) -> bool:
+        """Return whether a server that ignores a local address has meanwhile answered the node without fail.
+
+        An overloaded server drops SYNs from both, and is left to the usual examination, which heeds its
+        clients.
+        """
+        state = self._states[target]
+        plain = self._states.get(target.without_source)
+        has_lost_syn = plain is not None and plain.lost_syn_at >= state.by_probes.since
+        return self._answers.has_answered(target.host, since=state.probed_at) and not has_lost_syn
 
     def _probe_others(self, step: Step, target: Target) -> None:
         """Probe other servers of its pool. After a timeout, also see whether its host answers at all."""
@@ -595,7 +615,7 @@ class FailureDetector:
             state.advance(Trigger.OTHER_PASSED)
             self._probe_suspect(step, target, grace=2 * round_trip)
             if target.source is not None:
-                step.probes.append(self._make_probe(target.without_source, CONTROL_SYNS))
+                step.probes.append(self._make_probe(target.without_source, attempts=1))
 
     def _check_timeout_of_others(self, step: Step, target: Target) -> None:
         """End the stage PROBING_OTHERS if no other server has passed in time, or if there is none."""
@@ -784,6 +804,10 @@ class FailureDetector:
         now = step.now
         is_paused = state.stage is Stage.PAUSED
         is_brief = now - cause.since < BRIEF_FAULT_TIME
+        # A server that fails one local address and serves others may take no more capacity than a pause.
+        works_in_part = (
+            target.source is not None and step.counts(target.without_source).idle < RECENTLY_SERVED_TIME
+        )
         self.stuck.pop(target, None)
         for service, server in self.members.of(target):
             if not is_brief:
@@ -792,7 +816,7 @@ class FailureDetector:
                 continue
             if not is_paused and not ejection.may_eject(service, server):
                 self._end_pauses(step, service)  # a poll readmits those servers, and then retries this
-            if not ejection.may_eject(service, server, by_clients=is_paused):
+            if not ejection.may_eject(service, server, by_clients=is_paused or works_in_part):
                 self.stuck[target] = Stuck(cause.fault, now)
                 continue
             # A brief silence is too little evidence to hand the pool to its backup servers.

@@ -47,6 +47,7 @@ from keepalive_py.probing.own_drops import is_conntrack_full
 from keepalive_py.system import registry
 from keepalive_py.system.pacing import Budget, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
+from keepalive_py.system.tasks import cancel_and_wait
 
 POLL_INTERVAL: Final = 0.05  # s
 MAX_POLL_INTERVAL: Final = 0.25  # s
@@ -100,7 +101,10 @@ class KernelSource(Sockets):
         )
         self._heartbeat_sent_at = 0.0
         self._resets = hurry.Resets()
-        self._abandoned: list[Handshake] = []  # to be written into the table
+        self._hurrying: set[asyncio.Task[None]] = set()
+        # These are yet to be written into the table.
+        self._abandoned: list[Handshake] = []
+        self._awaited: list[Handshake] = []
         self._local_probes = LocalProbes()
         self._local_waits_pace = Pace(LOCAL_WAITS, share=LOCAL_WAITS.share, interval=POLL_INTERVAL)
 
@@ -125,9 +129,11 @@ class KernelSource(Sockets):
         # The heartbeat is replaced only after the write. The old rules need the old heartbeat until then, and
         # the write can take seconds.
         await self._update_heartbeat(config, members)
-        if abandoned := self._abandoned:
+        if self._abandoned:
+            abandon = partial(waiting_clients.abandon, self._abandoned, self._awaited)
             self._abandoned = []
-            await self._table.use(partial(waiting_clients.abandon, abandoned))
+            self._awaited = []
+            await self._table.use(abandon)
         await self._local_probes.close_if_idle()
 
     async def _rebuild_base(self, config: Config, members: Members) -> None:
@@ -209,6 +215,17 @@ class KernelSource(Sockets):
         self._poll_pace.after(time.thread_time() - began)
         return ages
 
+    def refusing(self) -> set[Target]:
+        """Return the targets that have just refused a client."""
+        assert self._reader is not None
+        return {
+            Target(mode, key)
+            for mode in self._members.by_mode
+            for prefix in (rules.BY_RESET, rules.BY_ICMP)
+            if mode.sees_answers
+            for key, _ in self._reader.expirations(f"{prefix}refusing_{mode.name}")
+        }
+
     async def local_waits(self, usual_wait: Callable[[Target], float]) -> set[Target]:
         """Return the FULLNAT targets for which a client waits longer than usual, each with its local
         address."""
@@ -289,12 +306,12 @@ class KernelSource(Sockets):
         return Reading(arrived, begun, read_by_target("completed"))
 
     async def move_clients(
-        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+        self, targets: Collection[Target], waited: float, hurried: Callable[[], Collection[Target]] = tuple
     ) -> None:
         """Let the clients that wait for these targets get another server when they repeat their SYN.
 
         `waited` is the seconds for which the earliest of these clients has waited. The Linux clients of the
-        `hurried` targets are made to repeat it at once.
+        targets that `hurried` returns are made to repeat it at once.
         """
         is_rescheduled = self._reschedule(waited)
         services = {
@@ -307,18 +324,38 @@ class KernelSource(Sockets):
         in_ipvs = self._dataplane == IPVS
         spared = self._spared_services(services)
         with_plain_nat = {target for target in services if self._has_plain_nat(target)}
-        hurried = {target.without_source for target in hurried if target in services and is_rescheduled}
+        trusted = {target.without_source for target in hurried() if target in services and is_rescheduled}
 
-        def move() -> list[Handshake]:
+        def move() -> tuple[list[Handshake], dict[flows.Attempt, Handshake]]:
             with self._open_table() as table:
                 handshakes = waiting_clients.read_handshakes(table, {target.mode for target in services})
                 flows.delete(waiting_clients.find_entries(handshakes, services, spared, in_ipvs=in_ipvs))
-                if hurried and handshakes:
-                    self._resets.send(hurry.choose(table, handshakes, hurried))
-            return [handshake for handshake in handshakes or () if handshake.target in with_plain_nat]
+                chosen = hurry.choose(table, handshakes, trusted) if trusted and handshakes else {}
+            return [handshake for handshake in handshakes or () if handshake.target in with_plain_nat], chosen
 
         with short_switch_interval():
-            self._abandoned += await asyncio.to_thread(run_in, self._namespace, move)
+            abandoned, chosen = await asyncio.to_thread(run_in, self._namespace, move)
+        self._abandoned += abandoned
+        if in_ipvs:
+            self._awaited += set(abandoned).difference(chosen.values())
+        if chosen:
+            # The resets are spread over time, and the clients of the next ejection must not wait for them.
+            sending = self._resets.send(chosen, self._namespace, partial(self._still_waiting, hurried))
+            task = asyncio.create_task(sending, name="hurrying clients")
+            self._hurrying.add(task)
+            task.add_done_callback(self._hurrying.discard)
+
+    def _still_waiting(
+        self, hurried: Callable[[], Collection[Target]], handshakes: list[Handshake]
+    ) -> list[Handshake]:
+        """Return the handshakes that are still open, and whose pool is still under no suspicion."""
+        assert self._reader is not None
+        trusted = {target.without_source for target in hurried()}
+        return [
+            handshake
+            for handshake in handshakes
+            if handshake.target in trusted and waiting_clients.is_open(self._reader, handshake)
+        ]
 
     def _services_of(
         self, target: Target, counts: Callable[[VirtualServer], bool]
@@ -361,6 +398,7 @@ class KernelSource(Sockets):
             yield table
 
     async def close(self) -> None:
+        await cancel_and_wait(list(self._hurrying))
         for opened in (self._reader, self._heartbeat):
             if opened is not None:
                 opened.close()
@@ -370,6 +408,7 @@ class KernelSource(Sockets):
         self._base = Objects()
         self._rule_inputs = None
         self._abandoned = []
+        self._awaited = []
         await self._local_probes.close()
         await self._table.close(keep_table=False)
 

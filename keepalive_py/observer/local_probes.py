@@ -58,9 +58,7 @@ class LocalProbes:
         except BlockingIOError:
             pass  # the send buffer is full of packets that wait for ARP, so this SYN counts as lost
         except (KeepaliveError, OSError) as error:
-            result.set_result(
-                Unknown(Reason.LOCAL_ERROR, f"cannot probe from the local address {local}: {error}")
-            )
+            result.set_result(Unknown(Reason.LOCAL_ERROR, f"{local}: {error}"))
         return result
 
     async def close_if_idle(self) -> None:

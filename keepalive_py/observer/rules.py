@@ -26,6 +26,8 @@ Each `ForwardingMode` (a forwarding method with its families) has its own sets:
 | `waiting` | target | it owes a client an answer |
 | `pending` | connection | its handshake is under way; with NAT, only its first SYN sets the timeout |
 | `abandoned` | connection | the node has given up this handshake, so it cannot translate a late answer |
+| `awaited` | client | with IPVS: it has not repeated its abandoned SYN yet, so the answer is still of use |
+| `refusing` | target | it has just refused a client |
 | `begun`, `completed`, `refused` | target | the counters above |
 | `known` | target | counts the SYNs from `clients`, whose addresses are not forged |
 | `clients` | client's address | a server has answered it lately |
@@ -75,6 +77,7 @@ from keepalive_py.wire import probes
 # Seconds.
 WAIT_TIME: Final = 1.5  # for which a target stays in `waiting` after a SYN
 ANSWERED_TIME: Final = 0.02  # for which it stays there after a completed handshake
+REFUSING_TIME: Final = 0.5  # for which a target stays in `refusing`
 SWEEP_INTERVAL: Final = 0.25  # between two garbage collections of a set
 COUNT_TIME: Final = 86400  # for which an idle counter is kept
 CLIENT_TIME: Final = 60  # for which a client is known to be answered
@@ -389,6 +392,8 @@ class _ModeRules:
             # The client has got this server again, so its answer will be translated.
             abandoned = self._declare_set("abandoned", connection, MAX_CONNECTIONS)
             rules.for_connection.append(load(*connection) + rule.delete_from(abandoned))
+            awaited = self._declare_set("awaited", packet.client, MAX_CONNECTIONS)
+            rules.for_connection.append(load(*packet.client) + rule.delete_from(awaited))
         sees_proxied_syns = hook == RequestChain.OUTPUT and self._options.has_syn_proxy
         if holds_refusals_back and sees_proxied_syns:
             # The SYN proxy never repeats its SYN, so a refusal of that SYN must pass. Such a SYN is
@@ -437,13 +442,13 @@ class _ModeRules:
         belong to another program, whose SYN has taken another way, so it passes.
         """
         self._declare_set("abandoned", packet.connection, MAX_CONNECTIONS)
-        drop_abandoned = self._is_in("abandoned", packet.connection) + rule.DROP
-        if self._options.in_ipvs:
-            return drop_abandoned
+        is_abandoned = self._is_in("abandoned", packet.connection)
+        if self._options.in_ipvs:  # it forgets the SYN only when the client repeats it
+            return is_abandoned + self._is_not_in("awaited", packet.client) + rule.DROP
         # The server will repeat its answer, so the handshake moves from `pending` to `abandoned`.
         is_pending = self._is_in("pending", packet.connection)
         abandon = is_pending + self._add_to("abandoned", packet.connection, ABANDONED_TIME)
-        rules = [abandon, complete, drop_abandoned]
+        rules = [abandon, complete, is_abandoned + rule.DROP]
         return rule.has_bits(rule.STATE, rule.STATE_INVALID) + self._jump_to_new_chain("late", packet, rules)
 
     def _refusals_by_reset(self, packet: Packet) -> Iterator[bytes]:
@@ -486,6 +491,7 @@ class _ModeRules:
         A refusal counts only if a server has answered this client lately; otherwise the server may just deny
         that client.
         """
+        yield self._add_to(f"{servers.prefix}refusing", packet.target, REFUSING_TIME)
         count = self._count(f"{servers.prefix}refused", packet.target)
         client = rule.DESTINATION[self._mode.server_family]
         yield self._is_known_client(client) + count

@@ -51,6 +51,9 @@ class Source(Protocol):
     async def waiting(self) -> Mapping[Target, float]:
         """Wait for the next poll. Return the targets that owe an answer, with the age of their last SYN."""
 
+    def refusing(self) -> Collection[Target]:
+        """Return the targets that have just refused a client."""
+
     async def local_waits(self, usual_wait: Callable[[Target], float]) -> Collection[Target]:
         """Return the FULLNAT targets for which a client waits longer than usual.
 
@@ -69,12 +72,12 @@ class Source(Protocol):
         """Connect as a client would, without a timeout. Raises nothing."""
 
     async def move_clients(
-        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+        self, targets: Collection[Target], waited: float, hurried: Callable[[], Collection[Target]] = tuple
     ) -> None:
         """Let the next SYN of each client that waits for these targets be scheduled anew.
 
-        `waited` is the seconds for which the earliest of these clients has waited. The clients of the
-        `hurried` targets may be made to send that SYN at once.
+        `waited` is the seconds for which the earliest of these clients has waited. `hurried` returns the
+        targets whose clients may now be made to send that SYN at once.
         """
 
     async def close(self) -> None: ...

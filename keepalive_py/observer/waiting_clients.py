@@ -47,6 +47,10 @@ class Handshake(NamedTuple):
     target: Target
     began_at: float  # by `time.monotonic`
 
+    @property
+    def key(self) -> bytes:
+        return self.client + self.target.key
+
     def attempt_at(self, virtual: bytes, port: int) -> flows.Attempt:
         return self.client[: PADDED_PORT.start], int.from_bytes(self.client[PORT]), virtual, port
 
@@ -134,11 +138,21 @@ def find_local_addresses(
     }
 
 
-def abandon(handshakes: Iterable[Handshake], table: NamedTable) -> None:
-    """Have the rules drop the late answers to these handshakes, which the node can no longer translate."""
+def is_open(table: NamedTable, handshake: Handshake) -> bool:
+    _, left_ms = table.counter(f"pending_{handshake.target.mode.name}", handshake.key)
+    return left_ms > 0
+
+
+def abandon(handshakes: Iterable[Handshake], awaited: Iterable[Handshake], table: NamedTable) -> None:
+    """Have the rules drop the late answers to these handshakes, which the node can no longer translate.
+
+    For those that are `awaited`, that begins only with their client's next SYN.
+    """
     keys = defaultdict[str, set[bytes]](set)
+    for handshake in awaited:  # these sets are written first
+        keys[f"awaited_{handshake.target.mode.name}"].add(handshake.client)
     for handshake in handshakes:
-        keys[f"abandoned_{handshake.target.mode.name}"].add(handshake.client + handshake.target.key)
+        keys[f"abandoned_{handshake.target.mode.name}"].add(handshake.key)
     for name, elements in keys.items():
         for message in table.codec.add_for(name, elements, rules.ABANDONED_TIME):
             with contextlib.suppress(KernelError):  # the set is full, or a reload has removed it

@@ -54,6 +54,11 @@ UNEXAMINED: Final = Problem(
     "cannot examine a server whose clients may fail",
     remedy="fix the cause on this node",
 )
+UNPROBED: Final = replace(
+    UNEXAMINED,
+    what="cannot probe a server from a local address, and so would miss a lost route back",
+    remedy="grant the daemon CAP_NET_RAW, and admit the local addresses in the firewall's output chain",
+)
 UNMOVED: Final = replace(UNEXAMINED, what="cannot move the clients that wait for an ejected server")
 
 
@@ -131,7 +136,8 @@ class Watch:
             if not overload.concerns(target.host, target.port)
         }
         with self._step() as step:
-            self._detector.on_poll(step, waiting)
+            refusing = self._source.refusing() if self._detector.has_distant(waiting, step.now) else ()
+            self._detector.on_poll(step, waiting, refusing)
 
     async def _find_local_waits(self) -> None:
         now = asyncio.get_running_loop().time()
@@ -174,7 +180,8 @@ class Watch:
 
     def _on_result(self, target: Target, verdict: Verdict, took: float) -> None:
         if isinstance(verdict, Unknown):
-            self._probe_errors.report(replace(UNEXAMINED, evidence=verdict.detail), lasts=PROBLEM_TIME)
+            problem = UNEXAMINED if target.source is None else UNPROBED
+            self._probe_errors.report(replace(problem, evidence=verdict.detail), lasts=PROBLEM_TIME)
         elif isinstance(verdict, Failed) and not self._can_hear(target):
             verdict = Unknown(Reason.LOCAL_ERROR, "the local address is routed to another node")
         elif isinstance(verdict, Passed) and self._detector.is_awaited(target):
@@ -233,7 +240,10 @@ class Watch:
         self._pending_moves = {}
         if moves:
             await self._pools.wait_synced()
-            now = asyncio.get_running_loop().time()
-            hurried = self._detector.with_trusted_pools(moves, self._pending_moves, now)
-            await self._source.move_clients(moves, now - min(moves.values()), hurried)
+            clock = asyncio.get_running_loop().time
+            await self._source.move_clients(
+                moves,
+                clock() - min(moves.values()),
+                lambda: self._detector.with_trusted_pools(moves, self._pending_moves, clock()),
+            )
             self._update_rules()

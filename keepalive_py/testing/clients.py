@@ -87,6 +87,10 @@ class SimulatedClients:
                 if weight:
                     yield _observer_target(service, server.rs, virtual_addresses), server.rs.endpoint
 
+    def refusing(self) -> list[Target]:
+        """Return nothing, because no simulated server is distant."""
+        return []
+
     async def local_waits(self, usual_wait: Callable[[Target], float]) -> list[Target]:
         """Return nothing: a simulated server treats all addresses alike."""
         return []
@@ -109,7 +113,7 @@ class SimulatedClients:
         return PASSED if fault is None else Failed(fault)
 
     async def move_clients(
-        self, targets: Collection[Target], waited: float, hurried: Collection[Target] = ()
+        self, targets: Collection[Target], waited: float, hurried: Callable[[], Collection[Target]] = tuple
     ) -> None:
         """Do nothing: the simulated table has no connections."""
 

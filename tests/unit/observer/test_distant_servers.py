@@ -27,7 +27,8 @@ def first_probe_after(node, limit=2):
         ((), 0.05),
         ((0.001,) * 3, 0.05),
         ((0.11,) * 3, 0.15),
-        ((0.3, 0.31, 0.35), 0.4),
+        ((0.3, 0.31, 0.35), 0.45),
+        ((0.11, 0.11, 0.9), 0.3),
         ((0.9,), 0.05),  # one measurement may be that of a stall
         ((0.001, 0.9, 0.9), 0.05),
         ((0.001, 0.3, 0.3, 0.3), 0.4),  # it has moved away
@@ -42,6 +43,16 @@ def test_a_server_that_answers_at_its_usual_speed_is_not_probed_although_clients
     for _ in range(100):
         node.serve(node.targets[0], ago=0.07)
         assert node.poll(node.targets[0], after=0.05).probes == []
+
+
+def test_a_refusal_is_examined_at_once_however_distant_the_server():
+    node = measured(0.7, 0.7, 0.7)
+    dead = node.targets[0]
+    assert node.detector.has_distant([dead], node.now)
+    assert not node.detector.has_distant([node.targets[1]], node.now)
+    node.poll(dead)
+    (probe,) = node.call(node.detector.on_poll, {dead: 0.05}, {dead}, after=0.05).probes
+    assert probe.grace == 0.7
 
 
 def test_the_round_trip_is_measured_again_after_two_minutes():

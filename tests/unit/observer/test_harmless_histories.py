@@ -95,6 +95,9 @@ class Network:
         ages = {target: self.loop.time() - at for target, at in self.asked_at.items()}
         return {target: age for target, age in ages.items() if age < rules.WAIT_TIME}
 
+    def refusing(self):
+        return []
+
     async def local_waits(self, _usual_wait):
         return []
 

@@ -1,8 +1,10 @@
 """Which waiting clients get the reset that makes them repeat their SYN."""
 
+import asyncio
 import contextlib
 from ipaddress import ip_address
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from test_detector_limits import REFUSED, Node, service
@@ -29,34 +31,52 @@ def test_only_the_first_syn_of_a_linux_client_without_an_entry_is_chosen(monkeyp
     monkeypatch.setattr(hurry.flows, "without_entry", lambda attempts: set(attempts) - {attempt(established)})
     handshakes = [Handshake(encode_endpoint(CLIENT, port), target, 100) for port, target in waiting]
     table = SimpleNamespace(keys=lambda name: elements)
-    assert hurry.choose(table, handshakes, {DEAD}) == {attempt(chosen): 100.6}
+    assert hurry.choose(table, handshakes, {DEAD}) == {attempt(chosen): handshakes[0]}
 
 
-def test_a_reset_is_sent_once_in_time_and_at_a_limited_rate(monkeypatch):
-    sent, clock = [], SimpleNamespace(monotonic=lambda: 100)
-    raw = SimpleNamespace(sendto=lambda packet, _: sent.append(int.from_bytes(packet[22:24])))
-    monkeypatch.setattr(hurry, "_raw_socket", lambda family: contextlib.nullcontext(raw))
-    monkeypatch.setattr(hurry, "time", clock)
-    resets = hurry.Resets()
-    for _ in range(2):
-        resets.send({attempt(1): 100.1, attempt(2): 99.9})
-    assert sent == [1]
-    resets.send({attempt(port): 100.1 for port in range(3, 3000)})
-    assert len(sent) == hurry.MAX_RESETS
-    clock.monotonic = lambda: 101.1
-    resets.send({attempt(5000): 101.2})
-    assert sent[-1] == 5000
+@pytest.fixture
+async def sender(virtual_clock, monkeypatch):
+    """`send` takes the age of each client by its port. `sent` has the time of each reset by its port."""
+    sent, resets = [], hurry.Resets()
+    raw = SimpleNamespace(
+        sendto=lambda packet, _: sent.append((int.from_bytes(packet[22:24]), virtual_clock.elapsed))
+    )
+    monkeypatch.setattr(hurry, "_raw_socket", lambda *_: contextlib.nullcontext(raw))
+    monkeypatch.setattr(hurry, "time", SimpleNamespace(monotonic=lambda: virtual_clock.elapsed))
+
+    async def send(ages, still_wanted=list, then=0.4):
+        sent.clear()
+        began = virtual_clock.elapsed
+        chosen = {attempt(port): Handshake(b"%d" % port, DEAD, began - age) for port, age in ages.items()}
+        task = asyncio.create_task(resets.send(chosen, None, still_wanted))
+        await virtual_clock.advance(then)
+        await task
+        return [(port, round(moment - began, 2)) for port, moment in sent]
+
+    return send
 
 
-def test_without_raw_sockets_nothing_is_raised(monkeypatch):
-    def refuse(family):
-        refused.append(family)
-        raise PermissionError
+async def test_the_resets_follow_each_other_twice_as_fast_as_the_clients_have(sender):
+    assert await sender({1: 0.1, 2: 0.504, 3: 0.3, 4: 0.61}) == [(2, 0), (3, 0.1), (1, 0.2)]
 
-    refused = []
-    monkeypatch.setattr(hurry, "_raw_socket", refuse)
-    hurry.Resets().send({attempt(1): float("inf")})
-    assert len(refused) == 1
+
+async def test_a_client_gets_one_reset_and_none_that_is_no_longer_wanted(sender):
+    def without_second(handshakes):
+        return [handshake for handshake in handshakes if handshake.client != b"2"]
+
+    assert await sender({1: 0, 2: 0}, without_second, then=0.1) == [(1, 0)]
+    assert await sender({1: 0.1, 2: 0.1}) == [(2, 0)]
+
+
+async def test_the_rate_of_resets_is_limited(sender):
+    assert len(await sender(dict.fromkeys(range(1, 1200), 0))) == hurry.MAX_RESETS
+    assert await sender({2000: 0}, then=0.7) == []
+    assert await sender({2001: 0}) == [(2001, 0)]
+
+
+async def test_without_raw_sockets_no_reset_is_sent_and_nothing_is_raised(sender, monkeypatch):
+    monkeypatch.setattr(hurry, "_raw_socket", Mock(side_effect=PermissionError))
+    assert await sender({1: 0}) == []
 
 
 def eject(node, dead, answering):

@@ -23,10 +23,10 @@ TEXT = (
 
 
 class FullnatNode(Node):
-    def __init__(self):
-        self.groups = loaded(TEXT).config.local_address_groups
-        super().__init__(TEXT)
-        self.bad, self.good = (target._replace(source=LOCAL) for target in self.targets)
+    def __init__(self, text=TEXT):
+        self.groups = loaded(text).config.local_address_groups
+        super().__init__(text)
+        self.bad, self.good = (target._replace(source=LOCAL) for target in self.targets[:2])
 
     def counts(self, target):
         return Counts() if target.source else super().counts(target)
@@ -74,6 +74,32 @@ def test_a_server_that_drops_the_probes_from_both_addresses_is_left_to_the_usual
     node = FullnatNode()
     node.fail_twice(own_address=None)
     assert node.ejected() == NOWHERE
+
+
+def test_a_server_that_answers_the_node_only_now_and_then_is_not_blamed_for_its_route():
+    node = FullnatNode()
+    node.report(node.bad)
+    node.suspect(node.targets[0], after=0.1)
+    node.result(node.bad, SILENT, after=0.1)
+    node.result(node.good, PASSED)
+    node.result(node.targets[0], PASSED, took=0.001, after=0.05)  # the answer to its eighth SYN
+    node.result(node.bad, SILENT, after=0.2)
+    assert node.ejected() == NOWHERE
+
+
+@pytest.mark.parametrize(("serves_others", "ejected"), [(True, 2), (False, 3)])
+def test_servers_that_fail_only_some_local_addresses_leave_half_of_the_pool(serves_others, ejected):
+    node = FullnatNode(GROUPS + service((1, 2, 3, 4), "laddr_group_name a", method="FNAT"))
+    *failing, good = (target._replace(source=LOCAL) for target in node.targets)
+    for target in failing:
+        if serves_others:
+            node.serve(target.without_source)
+        node.report(target)
+        node.result(target, SILENT)
+        node.result(good, PASSED)
+        node.result(target.without_source, PASSED, after=0.01)
+        node.result(target, SILENT)
+    assert (sum(node.ejected()[0]), len(node.detector.stuck)) == (ejected, 3 - ejected)
 
 
 def test_if_no_server_answers_the_address_none_is_ejected_and_a_dead_one_is_still_found():
