@@ -177,6 +177,30 @@ class Drop(NamedTuple):
 
     base: BaseChain
     rule: str
+    packet: Packet
+
+
+class Decision(NamedTuple):
+    """A rule that may give a verdict for a packet.
+
+    It `is_final` if it certainly matches, and the packet never gets to the next rule. It `may_deny` if it may
+    lead to a drop, or take the packet past the rest of its chain.
+    """
+
+    handle: int
+    verdict: Verdict
+    is_final: bool
+    may_deny: bool
+
+
+def decisions(
+    ruleset: Ruleset, table: Table, chains: Sequence[str], packet: Packet
+) -> dict[str, list[Decision]]:
+    """Return the decisions of these chains, and of all to which they may send a packet, by chain."""
+    interpreter = _Interpreter(Simulation(ruleset), table, packet, explores_all=True)
+    for chain in chains:
+        interpreter.chain(chain)
+    return interpreter.decisions
 
 
 def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
@@ -209,6 +233,7 @@ class Simulation:
                     return Drop(
                         base,
                         rule_name(base.table, base.name, handle=0) if outcomes.may_return else outcomes.rule,
+                        packet,
                     )
         return None
 
@@ -312,6 +337,7 @@ class _Interpreter:
         self._chain_outcomes: dict[str, _Outcomes] = {}
         self._registers: Bytes = []
         self.matching: list[tuple[str, Rule]] = []  # the rules that may match, each with its chain
+        self.decisions: dict[str, list[Decision]] = {}  # by chain; filled only with `explores_all`
 
     def chain(self, name: str) -> _Outcomes:
         if name not in self._chain_outcomes:
@@ -325,6 +351,7 @@ class _Interpreter:
         may_accept = False
         may_return = False
         dropping_rule = ""
+        self.decisions[name] = []
         for rule in self._ruleset.rules(self._table, name):
             verdict, is_certain = self._run_rule(rule)
             if verdict.code != BREAK:
@@ -334,9 +361,15 @@ class _Interpreter:
             outcomes = self._follow_verdict(verdict, name, rule)
             if outcomes.may_accept and not self._explores_all:
                 return outcomes
+            may_come_back = verdict.code == JUMP and outcomes.may_return
+            if self._explores_all:
+                may_deny = bool(outcomes.rule) or (outcomes.may_return and not may_come_back)
+                self.decisions[name].append(
+                    Decision(rule.handle, verdict, is_certain and not may_come_back, may_deny)
+                )
             may_accept |= outcomes.may_accept
             dropping_rule = outcomes.rule or dropping_rule
-            if verdict.code == JUMP and outcomes.may_return:
+            if may_come_back:
                 continue  # the packet may come back from the other chain, to the next rule
             may_return |= outcomes.may_return
             if is_certain:  # the packet cannot reach the later rules

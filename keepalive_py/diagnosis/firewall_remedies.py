@@ -1,16 +1,23 @@
 """The commands of nft and iptables that let dropped packets pass. Pure.
 
 A command opens the firewall no further than it has to. Its rule matches only the packets of the service, and
-goes directly before the rule that drops them, so the operator's earlier rules still deny their clients.
+goes behind the operator's rules that deny some clients, on the way that the packets take to their drop.
+
+A *way* is a list of `Place`s: each jump or goto from which the packet has not come back, beginning in the
+base chain, and then the place where it ends. That is a drop, or a return or an end that leads to the policy.
 """
 
 from __future__ import annotations
 
 import shlex
+from collections.abc import Sequence
+from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
-from keepalive_py.diagnosis.firewall import Packet, Ruleset
+from keepalive_py.diagnosis.firewall import Drop, Packet, Ruleset, decisions
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
+from keepalive_py.kernel.codecs.nft_trace import Event
+from keepalive_py.kernel.codecs.nftables import ACCEPT, GOTO, JUMP, RETURN
 from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
 
@@ -24,6 +31,13 @@ class Match(NamedTuple):
     family: Family
     nft: list[str]
     iptables: list[str]
+
+
+class Place(NamedTuple):
+    """A rule, or with the handle 0 the end of a chain."""
+
+    chain: str
+    handle: int
 
 
 def packets_like(packet: Packet, mark: int = 0) -> Match:
@@ -67,8 +81,72 @@ def too_big_errors(family: Family) -> Match:
     return Match(family, ["icmpv6", "type", "packet-too-big"], ["-p", "icmpv6", "--icmpv6-type", "2"])
 
 
-def accepting_command(ruleset: Ruleset, table: Table, chain: str, handle: int, match: Match) -> str:
-    """Return the command that accepts packets before the rule `handle`; with 0, before the chain's policy."""
+def simulated_way(ruleset: Ruleset, drop: Drop) -> list[Place]:
+    """Return the way of the clients that no rule singles out."""
+    chain = drop.base.name
+    by_chain = decisions(ruleset, drop.base.table, [chain], drop.packet)
+    way = []
+    while chain in by_chain:  # each chain is taken out, which ends a circle
+        final = next((decision for decision in by_chain.pop(chain) if decision.is_final), None)
+        way.append(Place(chain, final.handle if final else 0))
+        chain = final.verdict.chain if final else ""
+    return way
+
+
+def traced_way(events: Sequence[Event]) -> list[Place]:
+    """Return the way of a traced packet through the base chain that has ended it."""
+    *earlier, last = events
+
+    def is_of_last_base_chain(event: Event) -> bool:
+        return (event.family, event.table) == (last.family, last.table) and event.verdict != ACCEPT
+
+    stack: list[Event] = []  # the latest event of each chain that the packet is in
+    passage = list(takewhile(is_of_last_base_chain, reversed(earlier)))[::-1]
+    for event in [*passage, last] if last.handle else passage:  # without a handle, `last` is the policy
+        chains = [outer.chain for outer in stack]
+        if event.chain in chains:
+            del stack[chains.index(event.chain) :]
+        stack.append(event)
+    way = []
+    for event in stack:
+        # A packet that meets the policy has come back from each jump, and has gone on to the chain's end.
+        has_left_here = bool(last.handle) or event.verdict in (GOTO, RETURN)
+        way.append(Place(event.chain, event.handle if has_left_here else 0))
+        if not has_left_here:
+            break
+    return way or [Place(last.chain, 0)]
+
+
+def _place_to_accept(ruleset: Ruleset, table: Table, way: Sequence[Place], packet: Packet) -> Place:
+    """Return the place of a way before which packets like this one, of any client, are to be accepted.
+
+    It is in the base chain, unless a later chain first denies some clients: it must be behind those rules.
+    It is never in a chain to which other rules send clients too, such as one that logs and drops.
+    """
+    by_chain = decisions(ruleset, table, [place.chain for place in way], packet)
+    chosen = way[0]
+    for entry, place in pairwise(way):
+        entries = {
+            Place(chain, decision.handle)
+            for chain, of_chain in by_chain.items()
+            for decision in of_chain
+            if decision.verdict.code in (JUMP, GOTO) and decision.verdict.chain == place.chain
+        }
+        if entries - {entry}:
+            break
+        for decision in by_chain[place.chain]:
+            if decision.handle == place.handle:
+                break
+            if decision.may_deny:
+                chosen = place
+    return chosen
+
+
+def accepting_command(
+    ruleset: Ruleset, table: Table, way: Sequence[Place], packet: Packet, match: Match
+) -> str:
+    """Return the command that accepts `match` on a way. `packet` has what is the same for all clients."""
+    chain, handle = _place_to_accept(ruleset, table, way, packet)
     if _is_of_iptables(table, chain):
         handles = [rule.handle for rule in ruleset.rules(table, chain)]
         place = ["-I", chain, str(handles.index(handle) + 1)] if handle in handles else ["-A", chain]

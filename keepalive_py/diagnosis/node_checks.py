@@ -36,13 +36,18 @@ from keepalive_py.dataplane.fullnat.sysctl import (
 from keepalive_py.diagnosis.check_sources import CheckSources
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
-from keepalive_py.diagnosis.firewall_remedies import Match, accepting_command, connections_of, packets_like
-from keepalive_py.diagnosis.host import sysctl_command
+from keepalive_py.diagnosis.firewall_remedies import (
+    Match,
+    accepting_command,
+    connections_of,
+    packets_like,
+    simulated_way,
+)
+from keepalive_py.diagnosis.host import ANY_CLIENT, sysctl_command
 from keepalive_py.diagnosis.network_remedies import NetworkRemedies
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import ManagedAddresses, Server, Service
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.nft_rules import rule_name
 from keepalive_py.kernel.host_network import Host, Route
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
@@ -378,15 +383,20 @@ def dropped_from_outside(
 ) -> Drop | None:
     """Return what drops a packet, on whichever interface it arrives; None if it may pass on any.
 
-    Only the chains with a priority below `before` are examined.
+    Only the chains with a priority below `before` are examined. If the interfaces have different rules,
+    the result is that for the interface of the default route, on which most clients arrive.
     """
-    drop = None
+    drops = {}
     for link in host.links.values():
         if link.is_up and not link.is_loopback:
             drop = dropping(ruleset, hook, replace(packet, incoming=(link.ifindex, link.name)), before)
             if drop is None:
-                break
-    return drop
+                return None
+            drops[link.ifindex] = drop
+    if not drops:
+        return None
+    route = host.route(ANY_CLIENT[packet.family])
+    return drops.get(route.link.ifindex, drop) if route else drop
 
 
 def legacy_tables(family: Family) -> list[str]:
@@ -419,11 +429,7 @@ def not_on_link(where: str, evidence: str) -> Problem:
 
 def firewall_problem(ruleset: KernelRuleset, drop: Drop, match: Match, packets: str, where: str) -> Problem:
     """Return the problem of a drop. Its remedy accepts what `match` describes."""
-    table = drop.base.table
-    places = ((chain, rule.handle) for chain, rule in ruleset.reached(drop.base))
-    policy = (drop.base.name, 0)
-    chain, handle = next((place for place in places if rule_name(table, *place) == drop.rule), policy)
-    remedy = accepting_command(ruleset, table, chain, handle, match)
+    remedy = accepting_command(ruleset, drop.base.table, simulated_way(ruleset, drop), drop.packet, match)
     return Problem(
         "firewall_drops", f"the firewall drops {packets}", where, drop.rule, remedy, Severity.CRITICAL
     )

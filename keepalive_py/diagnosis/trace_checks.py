@@ -33,7 +33,13 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, forwards_from, link_setting
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.firewall import Packet
-from keepalive_py.diagnosis.firewall_remedies import accepting_command, packets_like, too_big_errors
+from keepalive_py.diagnosis.firewall_remedies import (
+    Match,
+    accepting_command,
+    packets_like,
+    too_big_errors,
+    traced_way,
+)
 from keepalive_py.diagnosis.ftp import ADD_HELPER, ON_NFTABLES
 from keepalive_py.diagnosis.host import full_conntrack, rp_filter_drops, sysctl_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, legacy_tables
@@ -301,8 +307,8 @@ class TraceChecks:
         table = Table(event.family, event.table)
         what = "the firewall drops the ICMP errors that ask for smaller packets, so large transfers hang"
         evidence = f"{rule_name(table, event.chain, event.handle)}: {evidence}"
-        match = too_big_errors(self._virtual.family)
-        remedy = accepting_command(self._checks.ruleset, table, event.chain, event.handle, match)
+        family = self._virtual.family
+        remedy = self._accepting_command(dropped, Packet(family=family), too_big_errors(family))
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
     def _explain_stall(self) -> _Failure | None:
@@ -382,7 +388,9 @@ class TraceChecks:
             family=target.family, protocol=protocol, target=target.address, target_port=target.port
         )
         if trace in self._connection.answers:
-            packet = replace(packet, source=source.address, source_port=source.port)
+            packet = Packet(
+                family=source.family, protocol=protocol, source=source.address, source_port=source.port
+            )
         table = Table(event.family, event.table)
         what = (
             f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._packets_label(trace)}"
@@ -393,8 +401,15 @@ class TraceChecks:
             trace.places[-1:] in (["first_forward"], ["first_postrouting"]) and event.family != NETDEV
         )
         match = self._checks.forwarded_match(self._service, packet) if is_forwarded else packets_like(packet)
-        remedy = accepting_command(self._checks.ruleset, table, event.chain, event.handle, match)
+        remedy = self._accepting_command(trace, packet, match)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
+
+    def _accepting_command(self, dropped: Trace, packet: Packet, match: Match) -> str:
+        event = dropped.events[-1]
+        if dropped.incoming and "first_output" not in dropped.places:
+            packet = replace(packet, incoming=(dropped.incoming, self._reader.incoming_link(dropped)))
+        table = Table(event.family, event.table)
+        return accepting_command(self._checks.ruleset, table, traced_way(dropped.events), packet, match)
 
     def _beyond_limit(self, trace: Trace) -> Finding:
         what = "`max_connections` or `max_connection_rate` drops new connections"

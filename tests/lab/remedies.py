@@ -273,6 +273,25 @@ CASES = {
     ),
 }  # fmt: skip
 
+# Firewalls whose packets pass several chains. The doctor traces what `status` finds by simulation.
+ZONES = "nft 'table inet wall {{ chain zone {{ {}; }}; chain other {{ {}; }}; }}'; "
+for name, rules in {
+    "a goto before the policy": ZONES.format("tcp dport 22 accept", "counter")
+    + firewall("forward", f"policy drop; {DENYING}; jump other; goto zone"),
+    "a map of zones that deny": ZONES.format(f"{DENYING}; jump other", "counter")
+    + firewall("forward", "policy drop; iifname vmap { eth0 : goto zone }"),
+    "a return before the policy": f"iptables -P FORWARD DROP; iptables -A FORWARD -s {DENIED} -j DROP; "
+    "iptables -A FORWARD -j RETURN",
+    "a shared chain that drops": "iptables -N LOGDROP; iptables -A LOGDROP -j DROP; "
+    f"iptables -A FORWARD -s {DENIED} -j LOGDROP; iptables -A FORWARD -j LOGDROP",
+    "a shared chain behind a zone": ZONES.format(
+        f"ip saddr {DENIED} jump other; jump other", "limit rate 1/hour drop; drop"
+    )
+    + firewall("forward", "jump zone"),
+}.items():  # fmt: skip
+    CASES[name] = Case("firewall_drops", STATUS, node=rules, denies=True, dataplanes=NFTABLES)
+    CASES[f"{name}, by the doctor"] = replace(CASES[name], source=DOCTOR)
+
 # Faults of DR and TUN servers, which the doctor finds both from the node and on the server.
 ARP_DEFAULTS = "sysctl -w net.ipv4.conf.all.arp_ignore=0 net.ipv4.conf.all.arp_announce=0"
 for name, kind, method, version, fault in (
