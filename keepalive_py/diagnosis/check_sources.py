@@ -3,12 +3,17 @@
 Such a server has the virtual address itself, so its answers to that address never leave it. The checks then
 fail although the server works. Linux chooses that source if it is the newest IPv6 address of the interface,
 or the node's first IPv4 address in the server's subnet.
+
+That the server has the address is only a guess: it may take its clients by REDIRECT, and the addresses of a
+firewall mark are unknown. A check that passes refutes the guess. The table shows that, also to a doctor
+without a daemon, because a server whose check fails gets no connections.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
+from typing import NamedTuple
 
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.keywords.forwarding import TRANSLATED
@@ -17,7 +22,17 @@ from keepalive_py.diagnosis.network_remedies import NetworkRemedies
 from keepalive_py.diagnosis.services import ManagedAddresses, Server, Service
 from keepalive_py.kernel.host_network import Host, Route
 from keepalive_py.net import Address
+from keepalive_py.plan.table import ServiceEntry
 from keepalive_py.problem import Problem
+
+
+class _Suspect(NamedTuple):
+    """A check that leaves from an address which its server is taken to have."""
+
+    server: Server
+    route: Route
+    check: NetworkCheckConfig
+    source: Address
 
 
 class CheckSources:
@@ -61,7 +76,20 @@ class CheckSources:
                 return own.ip
         return None
 
-    def problems(self, service: Service) -> Iterator[Problem]:
+    def problems(self, service: Service, entry: ServiceEntry | None) -> Iterator[Problem]:
+        """Yield the suspect checks, unless one passes from the same source. `entry` is that of the table."""
+        suspects = list(self._suspects(service))
+        # This is a copy, because the daemon may change the entry meanwhile.
+        destinations = dict(entry.destinations) if entry and suspects else {}
+        serving = {endpoint.address for endpoint, destination in destinations.items() if destination.weight}
+        passing = {suspect.source for suspect in suspects if suspect.server.endpoint.address in serving}
+        if service.vs.depool_threshold:  # it keeps some servers although their checks fail
+            passing -= {each.source for each in suspects if each.server.endpoint.address not in serving}
+        for suspect in suspects:
+            if suspect.source not in passing:
+                yield self._problem(service, *suspect)
+
+    def _suspects(self, service: Service) -> Iterator[_Suspect]:
         direct = {
             server.endpoint.address: server
             for server in service.servers
@@ -76,7 +104,7 @@ class CheckSources:
                 if isinstance(check, NetworkCheckConfig) and self._goes_to(check, server):
                     source = check.bindto or route.source
                     if source is not None and self._is_on_server(service, server, source):
-                        yield self._problem(service, server, route, check, source)
+                        yield _Suspect(server, route, check, source)
                         break
 
     @staticmethod

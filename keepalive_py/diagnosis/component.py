@@ -81,7 +81,7 @@ from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.net import DPVS, IPVS, KERNEL_DATAPLANES, Endpoint, Family, Protocol
 from keepalive_py.node.addresses import AddressState, Fitness
 from keepalive_py.node.component import Node
-from keepalive_py.plan.fwmarks import FwmarkAllocation
+from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
@@ -425,8 +425,10 @@ class Diagnosis(Component):
         config = self._config
         start = self._batches.next_start
         served = self._served.locations(time.monotonic()) if self._served else ()
+        table = dict(self._writer.mirror.entries)
+        marks = self._source.fwmarks()
         self._batches.problems[start], cost = await self._in_thread(
-            lambda: _inspect(config, start, self._dataplane.name, served)
+            lambda: _inspect(config, start, self._dataplane.name, served, table, marks)
         )
         if self._served is None and any(map(is_suspicion, self._batches.problems[start])):
             # Start to record where clients get through. Clearing the fingerprint forces a first sample.
@@ -591,7 +593,14 @@ def _forwarding_problems(
             yield replace(problem, remedy=command_for(service.key.family))
 
 
-def _inspect(config: Config, start: int, dataplane: str, served: Collection[str] = ()) -> list[Problem]:
+def _inspect(
+    config: Config,
+    start: int,
+    dataplane: str,
+    served: Collection[str] = (),
+    table: Table | None = None,
+    marks: FwmarkAllocation = NO_MARKS,
+) -> list[Problem]:
     """Return the problems of the batch of virtual servers that begins at index `start`. Blocks.
 
     `served` names the services and servers at which clients get through. Mere suspicions about these are
@@ -601,9 +610,9 @@ def _inspect(config: Config, start: int, dataplane: str, served: Collection[str]
         defeated_rules = DefeatedRules(checks, Policies(config))
         problems = []
         for vs in config.virtual_servers[start : start + BATCH_SIZE]:
-            for service in islice(services_of(config, [vs]), MAX_ADDRESSES):
+            for service in islice(services_of(config, [vs], marks), MAX_ADDRESSES):
                 shortened = replace(service, servers=service.servers[:MAX_SERVERS])
-                problems += problems_of(checks.examine(shortened))
+                problems += problems_of(checks.examine(shortened, table))
                 problems += defeated_rules.problems(service)
         return merged(
             problem for problem in problems if not (is_suspicion(problem) and problem.where in served)

@@ -262,7 +262,7 @@ class Doctor:
         budget = MAX_PROBED
         for service, report in examined:
             report.findings += [
-                *checks.examine(service),
+                *checks.examine(service, self._table),
                 forwarding_finding(checks, service, self._table, faults),
             ]
             report.findings += withdrawn_address(self._config, checks.host, service, self._daemon_problems)

@@ -52,6 +52,7 @@ from keepalive_py.kernel.host_network import Host, Route
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.net import IPVS, Address, Family, Protocol
+from keepalive_py.plan.table import Table
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.kernel import has_kernel_fullnat
 
@@ -132,9 +133,10 @@ class NodeChecks:
         self._ruleset = self._ruleset or KernelRuleset()
         return self._ruleset
 
-    def examine(self, service: Service) -> Iterator[Finding]:
+    def examine(self, service: Service, table: Table | None = None) -> Iterator[Finding]:
         yield self._address_finding(service)
-        for source_problem in self.sources.problems(service):
+        entry = table.get(service.table_key) if table else None
+        for source_problem in self.sources.problems(service, entry):
             yield failed(Step.ADDRESS, source_problem)
         yield from self._firewall_findings(service)
         for server in service.servers:

@@ -6,8 +6,22 @@ from pathlib import Path
 
 import pytest
 from lab.load import fill_table
-from lab.remedies import CASES, STATUS, Case, Visit, check_remedy, commands_of, faulty_site, names, shell
-from lab.setups import instance
+from lab.remedies import (
+    CASES,
+    CHECKED,
+    DOCTOR,
+    STATUS,
+    Case,
+    Visit,
+    check_remedy,
+    commands_of,
+    faulty_site,
+    firewall,
+    names,
+    rows_of,
+    shell,
+)
+from lab.setups import instance, rule
 from lab.site import TIMEOUT, VIP, service
 
 from keepalive_py.lab.waiting import equal, eventually
@@ -65,3 +79,38 @@ def test_checks_from_an_address_of_vrrp_are_named_and_a_host_prefix_ends_that(tm
             equal(farm.problems, set(), within=TIMEOUT, what=farm.daemon.tail)
             farm.warm_up()
         assert "deprecated" in shell(farm.node, f"ip address show to {VIP[6]}")
+
+
+GATEWAY = "fd02::f0"
+CHECKED_PORT = CHECKED.replace("retry 0", "retry 0\nconnect_port 80")
+BY_MARK = service("DR", 6).replace(f"{VIP[6]} 80 {{", "fwmark 7 {\nip_family inet6")
+WORKING_SOURCES = {
+    "a gateway address of VRRP": Case(
+        "check_from_virtual_address", STATUS, "DR", 6,
+        instance(150, f"{GATEWAY}/64") + BY_MARK.replace("weight 1", CHECKED_PORT),
+        node=firewall("prerouting", f"ip6 daddr {VIP[6]} meta mark set 7"),
+    ),
+    "servers that redirect": Case(
+        "check_from_virtual_address", STATUS, "DR", 4,
+        service("DR").replace(VIP[4], "10.2.0.1").replace("weight 1", CHECKED_PORT),
+        servers=rule("nat", "prerouting", -100, "ip daddr 10.2.0.1 tcp dport 80 redirect"),
+    ),
+}  # fmt: skip
+
+
+@pytest.mark.parametrize("name", WORKING_SOURCES)
+def test_a_check_that_passes_refutes_the_warning_about_its_source(tmp_path, name):
+    case = WORKING_SOURCES[name]
+    with faulty_site(tmp_path, case, "ipvs") as farm:
+
+        def is_reported(source):
+            rows = farm.daemon.status()["problems"] if source == STATUS else rows_of(farm.doctor())
+            return case.kind in {row["kind"] for row in rows}
+
+        # While no check passes, the source is suspect. One server that answers is enough to clear it.
+        for host in farm.servers:
+            shell(host, firewall("input", "tcp dport 80 drop"))
+        eventually(lambda: is_reported(STATUS), within=3 * TIMEOUT, what=farm.daemon.tail)
+        shell(farm.servers[0], "nft delete table inet wall")
+        eventually(lambda: not is_reported(STATUS), within=3 * TIMEOUT, what=farm.daemon.tail)
+        assert not is_reported(DOCTOR)
