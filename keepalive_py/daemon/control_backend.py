@@ -485,6 +485,7 @@ def announcer_summary(status: Mapping[str, Any]) -> Json | None:
         "vips": dict(Counter(vip["state"] for vip in status.get("vips", {}).values())),
         "uplinks": {name: uplink["state"] for name, uplink in status.get("uplinks", {}).items()},
         "sessions": {name: session["state"] for name, session in status.get("sessions", {}).items()},
+        "is_routing_daemon_slow": status.get("is_routing_daemon_slow", False),
         "drains": sorted(status.get("drains", ())),
         "export_mismatches": len(status.get("export_mismatches", ())),
     }

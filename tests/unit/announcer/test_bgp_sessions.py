@@ -1,5 +1,6 @@
 """Sessions of a routing daemon that no `peer` block describes, and the evaluation of lowered routes."""
 
+import io
 from ipaddress import ip_address, ip_network
 
 import pytest
@@ -15,7 +16,10 @@ from keepalive_py.announcer.routing.client import (
     RoutingDaemonTimeout,
     Session,
 )
+from keepalive_py.cli.commands.daemon.status import announcer_state
+from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.control.metrics import Exposition, announcer_metrics
+from keepalive_py.daemon.control_backend import announcer_summary
 from keepalive_py.node.drains import ALL, Drain
 
 VIP = ip_address("192.0.2.10")
@@ -171,6 +175,8 @@ async def test_only_a_routing_daemon_that_is_gone_has_no_session(
         await lb.advance(20)
         status = lb.announcer.status()
     assert status["uplinks"]["a"]["state"] == uplink
+    shown = announcer_state(announcer_summary(status), Colorizer(io.StringIO()))
+    assert f"uplink a {'unknown' if uplink == 'up' else uplink}" in shown
     assert {session["state"] for session in status["sessions"].values()} == {"unknown"}
     metrics = Exposition()
     announcer_metrics(metrics, status)

@@ -171,7 +171,10 @@ def announcer_state(announcer: Row, paint: Colorizer) -> Iterator[str]:
     for state, count in sorted(announcer["vips"].items()):
         yield f"{count} {state}"
     for name, state in sorted(announcer["uplinks"].items()):
-        yield f"uplink {name} {paint('green' if state == 'up' else 'red', state)}"
+        if state == "up" and announcer.get("is_routing_daemon_slow"):
+            yield f"uplink {name} {paint('yellow', 'unknown')}"  # it has a link, but may have no session
+        else:
+            yield f"uplink {name} {paint('green' if state == 'up' else 'red', state)}"
     if announcer["export_mismatches"]:
         yield paint("red", pluralize(announcer["export_mismatches"], "wrong BGP export"))
 
