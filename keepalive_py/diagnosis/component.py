@@ -176,7 +176,7 @@ class Diagnosis(Component):
         self._expired_syns = ExpiredSyns()  # unanswered SYNs that the kernel no longer lists
         self._handshake_counter = HandshakeCounter()
         self._handshake_results: dict[ServiceKey, Counter[Result]] = {}
-        self._server_results = ServerResults()
+        self._server_results = ServerResults(sees_answers=self._dataplane.name != IPVS)
         self._refusing_servers = Refusals(self._dataplane.name)  # those that reset their clients' SYNs
         # The services that this node has used as a client while forwarding was off. "forwarding" reads them.
         self._used_locally = frozenset[ServiceKey]()

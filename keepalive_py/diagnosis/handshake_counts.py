@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import enum
+import hashlib
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
+from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.diagnosis.half_open import HALF_OPEN, SAMPLE_SIZE, UNPROVEN, connection_of
 from keepalive_py.plan.table import Service, ServiceKey, Table
 from keepalive_py.sessions.model import Session
@@ -93,31 +95,52 @@ def with_owners(results: Iterable[tuple[Session, Result]], owners: Owners) -> li
 class ServerResults:
     """The totals of the results at each real server, with which an alert compares the servers of a service.
 
-    A scanner leaves handshakes unfinished at all servers alike, unless the service keeps each client at one
-    server. In such a service, a client's unfinished handshakes therefore count only once in each PERIOD.
+    A scanner leaves handshakes unfinished at all servers alike, and the clients complete theirs at all
+    servers alike, unless the service keeps each client at one server. There, a server that gets only a scan
+    must not look broken beside one with a busy client. So in such a service:
+
+    - If the dataplane `sees_answers`, a server's fault shows as UNANSWERED, and UNFINISHED is left out.
+    - Otherwise the totals count clients: each counts once in a PERIOD for each result.
+    - With persistence, a new server may get nothing but new addresses, as a scan has them. So there a client
+      counts as UNFINISHED only when it tries again.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, sees_answers: bool) -> None:
         self.totals: dict[Member, Counter[Result]] = {}
-        self._counted_clients: set[tuple[Member, bytes]] = set()
-        self._period_ends = 0.0
+        self._sees_answers = sees_answers
+        self._counted_in: dict[Handshake, int] = {}  # the number of the client's period
+        self._forgets_at = 0.0
 
     def add(self, handshakes: Iterable[Handshake], table: Table, now: float) -> None:
-        if now >= self._period_ends:
-            self._begin_period(table, now)
-        for _, member, client, result in handshakes:
-            if member is None:
-                continue
-            key, _ = member
-            if result is Result.UNFINISHED and _keeps_clients(table[key].service):
-                if (member, client) in self._counted_clients:
-                    continue
-                self._counted_clients.add((member, client))
-            self.totals.setdefault(member, Counter())[result] += 1
+        if now >= self._forgets_at:
+            self._forget(table, now)
+        for handshake in handshakes:
+            member = handshake.server
+            if member is not None and self._counts(handshake, table[member[0]].service, now):
+                self.totals.setdefault(member, Counter())[handshake.result] += 1
 
-    def _begin_period(self, table: Table, now: float) -> None:
-        self._period_ends = now + PERIOD
-        self._counted_clients.clear()
+    def _counts(self, handshake: Handshake, service: Service, now: float) -> bool:
+        if not _keeps_clients(service):
+            return True
+        is_unfinished = handshake.result is Result.UNFINISHED
+        if self._sees_answers:
+            return not is_unfinished
+        period = _period_of(handshake.client, now)
+        if is_unfinished and service.persistence_timeout > 0 and handshake not in self._counted_in:
+            self._counted_in[handshake] = period - 1  # so that its next attempt counts
+            return False
+        is_first = self._counted_in.get(handshake) != period
+        self._counted_in[handshake] = period
+        return is_first
+
+    def _forget(self, table: Table, now: float) -> None:
+        """Forget the clients that have not come back, and the servers that have been removed."""
+        self._forgets_at = now + PERIOD
+        self._counted_in = {
+            handshake: period
+            for handshake, period in self._counted_in.items()
+            if period >= _period_of(handshake.client, now) - 2
+        }
         self.totals = {
             (key, server): counts
             for (key, server), counts in self.totals.items()
@@ -125,5 +148,12 @@ class ServerResults:
         }
 
 
+def _period_of(client: bytes, now: float) -> int:
+    """Return the number of a client's period. Each client's periods begin at another time, so that the totals
+    rise evenly and not once a minute."""
+    return int(now / PERIOD + int.from_bytes(hashlib.blake2s(client, digest_size=1).digest(), "big") / 256)
+
+
 def _keeps_clients(service: Service) -> bool:
-    return service.persistence_timeout > 0 or service.scheduler in ADDRESS_SCHEDULERS
+    hashes_port = service.scheduler in ("sh", "mh") and SchedulerFlag.SCHED2 in service.flags
+    return service.persistence_timeout > 0 or (service.scheduler in ADDRESS_SCHEDULERS and not hashes_port)

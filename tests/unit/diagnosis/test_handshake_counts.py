@@ -4,6 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
+from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.diagnosis.handshake_counts import (
     PERIOD,
     STEADY_PART,
@@ -49,18 +50,56 @@ def test_an_old_connection_that_drifts_into_a_full_sample_proves_nothing():
 
 KEY = ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address("192.0.2.10"), 80))
 SERVER = Endpoint(ip_address("10.0.0.1"), 80)
+STICKY = [{"scheduler": "mh"}, {"scheduler": "sh"}, {"persistence_timeout": 300}]
+
+
+def table_with(settings):
+    return {KEY: ServiceEntry(Service(KEY, **settings), {SERVER: None})}
+
+
+def handshake_of(number, result):
+    return Handshake(KEY, (KEY, SERVER), (ip_address("10.1.0.10") + number).packed, result)
 
 
 @pytest.mark.parametrize(
-    ("settings", "unfinished"), [({}, 100), ({"scheduler": "sh"}, 2), ({"persistence_timeout": 60}, 2)]
+    ("settings", "sees_answers", "completed", "unfinished"),
+    [
+        ({}, False, 100, 100),
+        ({}, True, 100, 100),
+        ({"scheduler": "mh", "flags": SchedulerFlag.SCHED2}, False, 100, 100),
+        *((settings, False, 2, 2) for settings in STICKY),
+        *((settings, True, 100, 0) for settings in STICKY),
+    ],
 )
-def test_one_scanner_counts_once_where_it_stays_at_one_server(settings, unfinished):
-    table = {KEY: ServiceEntry(Service(KEY, **settings), {SERVER: None})}
-    scan = [Handshake(KEY, (KEY, SERVER), b"scan", result) for result in Result] * 50
-    servers = ServerResults()
-    servers.add(scan, table, 0)
-    servers.add(scan, table, PERIOD)
-    counts = {Result.COMPLETED: 100, Result.UNANSWERED: 100, Result.UNFINISHED: unfinished}
-    assert servers.totals == {(KEY, SERVER): counts}
+def test_neither_a_scanner_nor_a_busy_client_outweighs_others_where_it_stays_at_one_server(
+    settings, sees_answers, completed, unfinished
+):
+    handshakes = [handshake_of(0, result) for result in (Result.COMPLETED, Result.UNFINISHED)] * 50
+    servers = ServerResults(sees_answers=sees_answers)
+    for now in (0, PERIOD):
+        servers.add(handshakes, table_with(settings), now)
+    counts = servers.totals[KEY, SERVER]
+    assert (counts[Result.COMPLETED], counts[Result.UNFINISHED]) == (completed, unfinished)
     servers.add([], {KEY: ServiceEntry(Service(KEY), {})}, 2 * PERIOD)
+    assert servers.totals == {}
+
+
+@pytest.mark.parametrize("settings", STICKY)
+def test_returning_clients_that_fail_count_in_each_half_minute_as_the_alert_needs(settings):
+    servers = ServerResults(sees_answers=False)
+    totals = []
+    for second in range(300):
+        clients = range(second % 10, 20, 10)  # each of 20 comes every 10 s
+        servers.add([handshake_of(n, Result.UNFINISHED) for n in clients], table_with(settings), second)
+        totals.append(sum(counts[Result.UNFINISHED] for counts in servers.totals.values()))
+    assert min(totals[second] - totals[second - 30] for second in range(30, 300)) > 0
+    assert min(totals[second] - totals[second - 45] for second in range(45, 300)) >= 10
+
+
+def test_with_persistence_a_scan_from_changing_addresses_does_not_count():
+    servers = ServerResults(sees_answers=False)
+    for second in range(300):
+        servers.add(
+            [handshake_of(second, Result.UNFINISHED)], table_with({"persistence_timeout": 300}), second
+        )
     assert servers.totals == {}
