@@ -80,18 +80,28 @@ def pool_of(program: str, servers: int, method: str = "NAT") -> contextlib.Abstr
 
 
 def wait_of_rescued(program: str, fault: str) -> float:
-    """The dead server counts the connections that reach it. So many clients, the slowest, were rescued."""
+    """Each server notes the connections that it does not accept. So many clients, the slowest, were
+    rescued."""
     source = "10.2.0.1" if program == HAPROXY else "10.1.0.2"
-    note = f"type filter hook prerouting priority -10; ip saddr {source} tcp dport {PORT} tcp flags syn"
-    ports_set = "set s { type inet_service; flags dynamic; }"
-    table = f"table ip met {{ {ports_set}; chain c {{ {note} add @s {{ tcp sport }}; }}; }}"
+    table = f"""table ip met {{
+        set s {{ type inet_service; flags dynamic; }}
+        chain asked {{
+            type filter hook prerouting priority -10
+            ip saddr {source} tcp dport {PORT} tcp flags syn add @s {{ tcp sport }}
+        }}
+        chain accepted {{
+            type filter hook output priority 0
+            tcp flags syn,ack / syn,ack delete @s {{ tcp dport }}
+        }}
+    }}
+    """
     waits = []
     with pool_of(program, 4) as pool:
         for host in pool.hosts:
+            host.output(["nft", "-f", "-"], stdin=table)
             with pool.traffic(100, timeout=5) as results:
                 time.sleep(0.5)
                 pool.fail(host, fault)
-                host.output(["nft", table])
                 time.sleep(1.5)
             ports = re.findall(r"\d+", host.output(["nft", "list set ip met s"]).partition("elements")[2])
             waits += sorted((result.answered_after for result in results), reverse=True)[: len(ports)]
