@@ -131,11 +131,12 @@ groups:
       - record: keepalive:server_completed_share
         expr: >-
           sum without (result) (increase(keepalive_server_sampled_handshakes_total{result="completed"}[1m]))
-          / (sum without (result) (increase(keepalive_server_sampled_handshakes_total[1m])) >= 10)
+          / (sum without (result) (increase(keepalive_server_sampled_handshakes_total[1m])) >= 5)
 
       - alert: ServerFailsClients
         expr: >-
           keepalive:server_completed_share < 0.1
+          and sum without (result) (increase(keepalive_server_sampled_handshakes_total[1m])) >= 10
           and on (instance, service) keepalive:server_completed_share > 0.8
           and on (instance, service, server)
           keepalive_server_sampled_handshakes_total > keepalive_server_sampled_handshakes_total offset 30s

@@ -566,6 +566,17 @@ tests:
               runbook: "docs/runbook.md#one-server-fails-its-clients"
               description: "Its checks pass. Drain it, and check its route back to the clients or to the local addresses."
 
+  - name: the page lasts where 40 returning clients count once a minute each, in uneven samples
+    interval: 15s
+    input_series:
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="mh", server="good", result="completed"}', values: "17 18 24 24 32 32 38 38 48 54 54 57 57 68 70"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="mh", server="bad", result="completed"}', values: "0x14"}
+      - {series: 'keepalive_server_sampled_handshakes_total{instance="lb1", service="mh", server="bad", result="unfinished"}', values: "19 24 37 37 46 46 61 61 69 81 81 90 90 98 108"}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="ServerFailsClients", alertstate="firing"} and ALERTS offset 90s)
+        eval_time: 3m30s
+        exp_samples: [{labels: "{}", value: 1}]
+
   - name: a flood, a few stray SYNs, and a server that its checks remove within a minute do not page
     interval: 15s
     input_series:
