@@ -1,11 +1,13 @@
 """What a dying server costs each client, and what `redispatch` costs a healthy pool, beside HAProxy.
 
     python bench/rescue.py
-    LIMIT=3000 tests/kernel/boot python bench/rescue.py --dataplane ipvs
+    LIMIT=3000 KERNEL_OPTION=time-travel=inf-cpu tests/kernel/boot python bench/rescue.py --dataplane ipvs
     python bench/rescue.py --parts harm
 
 It needs root. Each figure is the median of --runs. Checks run every 5 s, and the clients are Linux's, with
 pauses of 1, 2 and 4 s between their SYNs. HAProxy has `option redispatch` and `timeout connect 1s`.
+The test kernel is too slow for 100 clients a second, so there the clock stops while a program computes. Such
+a run tests the design, and says nothing about the speed of a processor.
 
 | part | the servers | figure |
 |---|---|---|
