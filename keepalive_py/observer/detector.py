@@ -527,9 +527,10 @@ class FailureDetector:
         state.advance(Trigger.SUSPECTED)
         state.ejection_ends_at = ejection_ends_at
         self._active[target] = set()
-        # The usual wait has passed already, and must not delay the ejection of a silent server.
+        # The usual wait has passed already, and should not delay the ejection of a silent server. So only the
+        # first half of the SYNs then get a whole round trip.
         waited = self.usual_wait(target, step.now) if target in self._waiting else 0.0
-        grace = max(0.0, self._round_trip(target) - waited)
+        grace = max(0.0, self._round_trip(target) - min(waited, PROBE_TIME / 2))
         self._probe_suspect(step, target, grace=grace)
 
     def _probe_suspect(self, step: Step, target: Target, *, grace: float) -> None:

@@ -104,7 +104,7 @@ class KernelSource(Sockets):
         self._hurrying: set[asyncio.Task[None]] = set()
         # These are yet to be written into the table.
         self._abandoned: list[Handshake] = []
-        self._awaited: list[Handshake] = []
+        self._awaited: set[Handshake] = set()
         self._local_probes = LocalProbes()
         self._local_waits_pace = Pace(LOCAL_WAITS, share=LOCAL_WAITS.share, interval=POLL_INTERVAL)
 
@@ -132,7 +132,7 @@ class KernelSource(Sockets):
         if self._abandoned:
             abandon = partial(waiting_clients.abandon, self._abandoned, self._awaited)
             self._abandoned = []
-            self._awaited = []
+            self._awaited = set()
             await self._table.use(abandon)
         await self._local_probes.close_if_idle()
 
@@ -337,7 +337,7 @@ class KernelSource(Sockets):
             abandoned, chosen = await asyncio.to_thread(run_in, self._namespace, move)
         self._abandoned += abandoned
         if in_ipvs:
-            self._awaited += set(abandoned).difference(chosen.values())
+            self._awaited |= set(abandoned).difference(chosen.values())
         if chosen:
             # The resets are spread over time, and the clients of the next ejection must not wait for them.
             sending = self._resets.send(chosen, self._namespace, partial(self._still_waiting, hurried))
@@ -408,7 +408,7 @@ class KernelSource(Sockets):
         self._base = Objects()
         self._rule_inputs = None
         self._abandoned = []
-        self._awaited = []
+        self._awaited = set()
         await self._local_probes.close()
         await self._table.close(keep_table=False)
 

@@ -105,9 +105,11 @@ LOAD_ZERO: Final = rule.next_number(1, 0)  # a counter modulo 1, so always 0: th
 # bytes there. The first option is the maximum segment size, at offset 20.
 LINUX_OPTIONS: Final = (
     ((24, b"\4\2\x08\x0a"), (36, b"\1\3\3")),  # SACK, timestamps, padding, window scale
-    ((12, b"\x80"), (24, b"\1\1\4\2"), (28, b"\1\3\3")),  # the same in 32 bytes, without timestamps
+    ((24, b"\1\1\4\2"), (28, b"\1\3\3")),  # the same without timestamps
 )
-HAS_ONE_OPTION: Final = load(rule.payload(rule.TRANSPORT_HEADER, 12, 1)) + rule.compare(b"\x60")
+TOA_LENGTH: Final = {Family.INET: 8, Family.INET6: 20}  # of the option that `toa` puts before all others
+DATA_OFFSET: Final = rule.payload(rule.TRANSPORT_HEADER, 12, 1)  # the header's length, in words, times 16
+HAS_ONE_OPTION: Final = load(DATA_OFFSET) + rule.compare(b"\x60")
 ICMP_TYPE: Final = rule.payload(rule.TRANSPORT_HEADER, 0, 1)
 ICMP_CODE: Final = rule.payload(rule.TRANSPORT_HEADER, 1, 1)
 ICMP_HEADER: Final = 8  # bytes before the quoted packet
@@ -286,14 +288,21 @@ def _note_linux_clients(built: Objects, families: Collection[Family], exempt: It
             connection, flags=EXPIRING, size=MAX_CONNECTIONS, sweep_interval=SWEEP_INTERVAL
         )
         note = load(*connection) + rule.add_to(name, HURRY_TIME)
-        for order in LINUX_OPTIONS:
-            has_order = b"".join(
-                load(rule.payload(rule.TRANSPORT_HEADER, offset, len(value))) + rule.compare(value)
-                for offset, value in order
-            )
-            rules.append(rule.only(family, Protocol.TCP) + has_order + note + ACCEPT)
+        for order, shift in product(LINUX_OPTIONS, (0, TOA_LENGTH[family])):
+            rules.append(rule.only(family, Protocol.TCP) + _has_options(order, shift) + note + ACCEPT)
     built.chains["note_linux"] = Chain((*rules, ACCEPT))
     return rule.jump("note_linux")
+
+
+def _has_options(order: tuple[tuple[int, bytes], ...], shift: int) -> bytes:
+    """Match a SYN with one of LINUX_OPTIONS, behind `shift` bytes of another option."""
+    match = b"".join(
+        load(rule.payload(rule.TRANSPORT_HEADER, offset + shift, len(value))) + rule.compare(value)
+        for offset, value in order
+    )
+    if order is LINUX_OPTIONS[-1]:  # OpenBSD begins like this, but its timestamps follow
+        match += load(DATA_OFFSET) + rule.compare(bytes([(32 + shift) // 4 << 4]))
+    return match
 
 
 def _count_arrivals(

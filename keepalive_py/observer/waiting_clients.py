@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Mapping
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
@@ -35,6 +35,7 @@ MAX_PENDING: Final = rules.MAX_CONNECTIONS // 2
 MIN_DELAY: Final = 0.05
 MAX_WAIT: Final = 1.0
 OVERDUE_PER_TARGET: Final = 8
+REPEATED_BY: Final = (1.1, 3.2)  # s after its first SYN by which a client has sent its second and third
 
 # For each target, its services; None if they are too many to list.
 Services = Mapping[Target, Collection[ServiceKey] | None]
@@ -143,17 +144,25 @@ def is_open(table: NamedTable, handshake: Handshake) -> bool:
     return left_ms > 0
 
 
-def abandon(handshakes: Iterable[Handshake], awaited: Iterable[Handshake], table: NamedTable) -> None:
+def abandon(handshakes: Collection[Handshake], awaited: Container[Handshake], table: NamedTable) -> None:
     """Have the rules drop the late answers to these handshakes, which the node can no longer translate.
 
-    For those that are `awaited`, that begins only with their client's next SYN.
+    For those that are `awaited`, that begins only with their client's next SYN, or when that is overdue.
     """
-    keys = defaultdict[str, set[bytes]](set)
-    for handshake in awaited:  # these sets are written first
-        keys[f"awaited_{handshake.target.mode.name}"].add(handshake.client)
-    for handshake in handshakes:
-        keys[f"abandoned_{handshake.target.mode.name}"].add(handshake.key)
-    for name, elements in keys.items():
-        for message in table.codec.add_for(name, elements, rules.ABANDONED_TIME):
+    for mode in {handshake.target.mode for handshake in handshakes}:
+        earlier = table.keys(f"abandoned_{mode.name}")  # of an earlier ejection; their clients have moved
+        new = [each for each in handshakes if each.target.mode == mode and each.key not in earlier]
+        waits = {each.client: _seconds_to_next_syn(each) for each in new if each in awaited}
+        messages = [
+            *table.codec.add_for(f"awaited_{mode.name}", {key: wait for key, wait in waits.items() if wait}),
+            *table.codec.add_for(f"abandoned_{mode.name}", {each.key: rules.ABANDONED_TIME for each in new}),
+        ]
+        for message in messages:
             with contextlib.suppress(KernelError):  # the set is full, or a reload has removed it
                 table.transact([message])
+
+
+def _seconds_to_next_syn(handshake: Handshake) -> float:
+    """Return 0 for a client that has waited too long to be moved."""
+    age = time.monotonic() - handshake.began_at
+    return next((repeated_by - age for repeated_by in REPEATED_BY if repeated_by > age), 0.0)

@@ -5,7 +5,7 @@ from lab.death_cases import NO_CHECKS
 from lab.deaths import set_rules
 from lab.rescue import Seen, count_abandoned, lose_answers
 from lab.rescue_cases import *  # noqa: F403
-from lab.rescue_cases import ask_together
+from lab.rescue_cases import ask_together, require_early_rescue
 
 from keepalive_py.lab.waiting import eventually
 
@@ -41,3 +41,11 @@ def test_the_kernel_moves_the_clients_that_an_overloaded_server_drops(make_pool)
         failed[keyword] = answers.count("TimeoutError")
     assert failed["redispatch"] < failed["observe_clients"]
     assert not pool.logged("Ejecting")
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_a_linux_client_is_recognized_behind_the_option_with_its_address(make_pool, version):
+    pool = make_pool("FNAT", version)
+    pool.client.sysctl("net.ipv4.tcp_timestamps", int(version == 6))
+    pool.run("toa {\ninsert {\n}\n}\n" + pool.text("redispatch", NO_CHECKS))
+    require_early_rescue(pool, Seen(pool))

@@ -20,6 +20,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
+import os
 from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
@@ -168,9 +170,14 @@ class LocalAddresses(Component):
 
     def report(self, failures: Collection[str]) -> None:
         """Replace the problems, and try again while there are any."""
-        remedy = "correct the interface in the local_address_group, or create it"
+
+        def remedy(text: str) -> str:
+            if text.endswith(os.strerror(errno.EPERM)):
+                return "grant the daemon CAP_NET_ADMIN and CAP_NET_RAW"
+            return "correct the interface in the local_address_group, or create it"
+
         self.condition.set(
-            Problem("local_address_not_set", text, "local addresses", "", remedy) for text in failures
+            Problem("local_address_not_set", text, "local addresses", "", remedy(text)) for text in failures
         )
         if failures and self.task is not None:
             self.condition.retry(self.task.on_notification)  # which schedules another `place`

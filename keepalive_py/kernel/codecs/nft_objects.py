@@ -14,6 +14,7 @@ which the kernel only stores, and which nft(8) reads when it lists the table.
 
 from __future__ import annotations
 
+import math
 import struct
 import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -232,9 +233,11 @@ class TableCodec:
         ]
         return self._element_messages(nft.NEW_ELEMENT, name, items)
 
-    def add_for(self, name: str, keys: Iterable[bytes], seconds: int) -> Iterator[bytes]:
-        """Encode elements of a set that expire after so many seconds."""
-        items = [_element(key, b"", timeout=(seconds * 1000).to_bytes(8)) for key in keys]
+    def add_for(self, name: str, seconds: Mapping[bytes, float]) -> Iterator[bytes]:
+        """Encode elements of a set, each of which expires after its seconds."""
+        items = [
+            _element(key, b"", timeout=math.ceil(1000 * time).to_bytes(8)) for key, time in seconds.items()
+        ]
         return self._element_messages(nft.NEW_ELEMENT, name, items)
 
     def add_counters(self, name: str, counters: Mapping[bytes, Sequence[int]]) -> Iterator[bytes]:

@@ -55,6 +55,11 @@ def test_a_refusal_is_examined_at_once_however_distant_the_server():
     assert probe.grace == 0.7
 
 
+def test_the_first_probe_of_a_very_distant_server_waits_for_its_answer():
+    _, probe = first_probe_after(measured(0.3, 0.3, 0.3))
+    assert probe.seconds / 2 + probe.grace == pytest.approx(0.3)
+
+
 def test_the_round_trip_is_measured_again_after_two_minutes():
     node = measured(0.3, 0.3, 0.3)
     node.now += 120

@@ -46,3 +46,17 @@ def test_a_set_that_may_have_been_full_needs_a_search():
 
 def test_too_many_lookups_give_way_to_a_search():
     assert attempts([service(port) for port in range(1, 202)], [(port, DEAD) for port in range(100)]) is None
+
+
+def test_a_late_answer_is_of_use_only_until_the_next_syn_is_due(monkeypatch):
+    monkeypatch.setattr(waiting_clients, "time", SimpleNamespace(monotonic=lambda: 100))
+    ages = {b"young": 0.5, b"repeated": 2, b"old": 4, b"hurried": 0.1, b"moved": 0.9}
+    handshakes = {
+        client: waiting_clients.Handshake(client, TARGET, 100 - age) for client, age in ages.items()
+    }
+    written = {}
+    codec = SimpleNamespace(add_for=lambda name, seconds: written.update({name: seconds}) or ())
+    table = SimpleNamespace(keys=lambda name: {handshakes[b"moved"].key}, codec=codec)
+    waiting_clients.abandon(handshakes.values(), set(handshakes.values()) - {handshakes[b"hurried"]}, table)
+    assert written["awaited_nat4"] == pytest.approx({b"young": 0.6, b"repeated": 1.2})
+    assert len(written["abandoned_nat4"]) == 4
