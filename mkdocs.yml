@@ -40,7 +40,7 @@ nav:
       - Servers from DNS: discovery.md
       - Dying servers: dying-servers.md
       - Access lists: access.md
-      - Share a cluster between teams: teams.md
+      - Teams and connection limits: teams.md
       - DPVS: dpvs.md
   - "Guides: several nodes":
       - A pair with VRRP: vrrp.md
@@ -56,8 +56,8 @@ nav:
       - Problems: problems.md
       - Diagnosis: diagnosis.md
       - Connection log: connections.md
-      - Control: control.md
-      - Configuration: config.md
+      - Control, Prometheus and webhooks: control.md
+      - Configuration, reloads and rollbacks: config.md
       - Templates: templates.md
       - Try a change on one node: trials.md
       - Deployment: deployment.md
