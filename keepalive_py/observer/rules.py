@@ -24,7 +24,7 @@ Each `ForwardingMode` (a forwarding method with its families) has its own sets:
 |---|---|---|
 | `servers` | server | the observed servers |
 | `waiting` | target | it owes a client an answer |
-| `pending` | connection | its handshake is under way; with NAT, only its first SYN sets the timeout |
+| `pending` | connection | its handshake is under way; with NAT, the time left tells its age |
 | `abandoned` | connection | the node has given up this handshake, so it cannot translate a late answer |
 | `awaited` | client | with IPVS: it has not repeated its abandoned SYN yet, so the answer is still of use |
 | `refusing` | target | it has just refused a client |
@@ -83,6 +83,7 @@ COUNT_TIME: Final = 86400  # for which an idle counter is kept
 CLIENT_TIME: Final = 60  # for which a client is known to be answered
 ACK_TIME: Final = 5  # for which a client's ACK is awaited after its last SYN, with DR and TUN
 ANSWER_TIME: Final = 8  # for which a server's answer is awaited after the first SYN, with NAT
+REPEAT_TIME: Final = ANSWER_TIME - 1  # the same after a repeated SYN, which thus never looks like a new one
 ABANDONED_TIME: Final = 130  # for which the late answers of an abandoned handshake are dropped
 HURRY_TIME: Final = 0.6  # for which a connection stays in `from_linux`
 HOLD_TIME: Final = 1.5  # for which the refusals of a connection are dropped
@@ -388,12 +389,14 @@ class _ModeRules:
         if waits:
             rules.for_target.append(self._mark_waiting(packet.target, WAIT_TIME))
             pending = self._declare_set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
-            await_end = (
-                rule.add_to(pending, ANSWER_TIME)
-                if self._mode.sees_answers
-                else rule.keep_in(pending, ACK_TIME)
-            )
-            rules.for_connection.append(load(*connection) + await_end)
+            if self._mode.sees_answers:
+                is_repeated = self._is_in("pending", connection)
+                rules.for_connection.append(
+                    is_repeated + load(*connection) + rule.keep_in(pending, REPEAT_TIME)
+                )
+                rules.for_connection.append(load(*connection) + rule.add_to(pending, ANSWER_TIME))
+            else:
+                rules.for_connection.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
         if counts:
             rules.for_target.append(self._count_syn(packet))
         holds_refusals_back = self._mode.sees_answers and self._options.redispatches

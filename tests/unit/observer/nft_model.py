@@ -99,6 +99,9 @@ class Table:
     def close(self):
         pass
 
+    def add(self, name, key, seconds):
+        self._elements(name)[key] = Element(self.now + seconds)
+
     def expirations(self, name):
         return [(key, self._left(element)) for key, element in self._elements(name).items()]
 

@@ -201,6 +201,15 @@ async def test_a_syn_is_a_suspicion_until_after_its_repetition_and_can_be_answer
     assert nat.counts() == (2, 1, 0, 0)
 
 
+async def test_a_client_that_keeps_repeating_its_syn_stays_known_and_never_looks_new(nat):
+    nat.request()
+    for pause in (1, 2, 4):
+        nat.table.now += pause
+        nat.request()
+    nat.table.now += 3
+    assert [left_ms for _, left_ms in nat.table.expirations(f"pending_{nat.mode.name}")] == [4000]
+
+
 async def test_only_the_syns_of_clients_to_this_server_count(nat):
     for flags in (ACK, SYN | ACK, SYN | RST, SYN | FIN):
         nat.request(flags=flags)
@@ -458,6 +467,19 @@ async def test_the_heartbeat_goes_on_while_new_rules_are_written(node, monkeypat
 async def test_the_packets_of_dpvs_cannot_be_observed(node):
     with pytest.raises(KeepaliveError, match="does not see the packets of the dataplane dpvs"):
         await node.start(service("redispatch"), "dpvs")
+
+
+async def test_with_ipvs_a_late_answer_passes_until_its_client_has_gone_to_another_server(node):
+    await node.start(service("redispatch") + service("redispatch", head=f"{VIP} 81", server=f"{SERVER} 8081"))
+    client = encode_endpoint(ip_address(CLIENT), 1)
+    node.request()
+    node.table.add("awaited_nat4", client, 1)
+    node.table.add("abandoned_nat4", client + node.target().key, 130)
+    assert node.answer(SYN | ACK) == "accept"
+    node.request(server_port=8081)
+    assert node.answer(SYN | ACK) == "drop"
+    node.request()  # it gets the first server again
+    assert node.answer(SYN | ACK) == "accept"
 
 
 async def test_only_the_clients_of_nat_with_redispatch_lose_their_entries_of_conntrack(node, monkeypatch):
