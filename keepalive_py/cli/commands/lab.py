@@ -32,7 +32,7 @@ Try:
   ip netns exec lab-switch1 ip route show 192.0.2.10
   ip netns exec lab-node1 ipvsadm -Ln
   keepalive-ctl announcer status --state-directory {home}/node1/state
-  keepalive-ctl drain --node --control {home}/node1/control.sock
+  keepalive-ctl drain --node --reason test --control {home}/node1/control.sock
   keepalive-ctl lab run
   keepalive-ctl lab down"""
 

@@ -113,17 +113,17 @@ def drain_arguments(parser: argparse.ArgumentParser) -> None:
     examples(
         parser,
         "keepalive-ctl drain 10.0.0.5 --for 30m --reason 'new kernel' --wait 5m",
-        "keepalive-ctl drain 10.0.0.5:443 --service 192.0.2.10:443",
-        "keepalive-ctl drain --vip 192.0.2.10",
-        "keepalive-ctl drain --node --wait 60s",
-        "keepalive-ctl drain --node --lock-timeout 0",
+        "keepalive-ctl drain 10.0.0.5:443 --service 192.0.2.10:443 --reason deployment",
+        "keepalive-ctl drain --vip 192.0.2.10 --reason test",
+        "keepalive-ctl drain --node --wait 60s --reason reboot",
+        "keepalive-ctl drain --node --lock-timeout 0 --reason reboot",
     )
 
 
 def disable_arguments(parser: argparse.ArgumentParser) -> None:
     server_arguments(parser)
     override_arguments(parser)
-    examples(parser, "keepalive-ctl disable 10.0.0.5:443 --service 192.0.2.10:443 --for 1h")
+    examples(parser, "keepalive-ctl disable 10.0.0.5:443 --service 192.0.2.10:443 --for 1h --reason broken")
 
 
 def weight_arguments(parser: argparse.ArgumentParser) -> None:
