@@ -81,6 +81,8 @@ class Client(RoutingDaemonClient):
             raise RoutingDaemonTimeout(
                 f"BIRD at {self.socket}: no answer within {REPLY_TIMEOUT:g} s"
             ) from None
+        except BlockingIOError:  # unanswered queries have filled its backlog
+            raise RoutingDaemonTimeout(f"BIRD at {self.socket}: it accepts no connections") from None
         except (OSError, EOFError, ValueError) as error:
             reason = str(getattr(error, "strerror", None) or error)
         raise RoutingDaemonError(f"BIRD at {self.socket}: {reason}")

@@ -85,6 +85,8 @@ class Client(RoutingDaemonClient):
             raise RoutingDaemonTimeout(
                 f"ExaBGP at {self.pipes}: no answer within {REPLY_TIMEOUT:g} s"
             ) from None
+        except BlockingIOError:  # unanswered queries have filled its pipe
+            raise RoutingDaemonTimeout(f"ExaBGP at {self.pipes}: it reads no commands") from None
         except OSError as error:
             reason = "not running" if error.errno == errno.ENXIO else str(error.strerror)
         except (EOFError, ValueError) as error:

@@ -157,6 +157,8 @@ class Client(RoutingDaemonClient):
             return await asyncio.wait_for(_query(socket, commands), REPLY_TIMEOUT)
         except TimeoutError:
             raise RoutingDaemonTimeout(f"FRR at {socket}: no answer within {REPLY_TIMEOUT:g} s") from None
+        except BlockingIOError:  # unanswered queries have filled its backlog
+            raise RoutingDaemonTimeout(f"FRR at {socket}: it accepts no connections") from None
         except PermissionError:
             reason = "permission denied, join the group frrvty"
         except (OSError, EOFError, ValueError, asyncio.LimitOverrunError) as error:

@@ -401,3 +401,15 @@ def test_a_lasting_mismatch_is_reported_once_and_so_is_its_end() -> None:
     assert confirmation.compare(wrong, 6.0) == ([], [])
     assert confirmation.compare(frozenset(), 7.0) == ([], list(wrong))
     assert confirmation.compare(wrong, 8.0) == ([], [])  # a new one has its own time
+
+
+@pytest.mark.parametrize("kind", ["bird", "frr"])
+async def test_a_daemon_whose_backlog_is_full_is_slow_and_not_gone(tmp_path: Path, kind: str) -> None:
+    path = str(tmp_path / "bgpd.vty")
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as earlier:
+        listener.bind(path)
+        listener.listen(0)
+        earlier.connect(path)
+        asked = bird.Client(path) if kind == "bird" else frr.Client(str(tmp_path))
+        with pytest.raises(client.RoutingDaemonTimeout, match="accepts no connections"):
+            await asked.sessions()
