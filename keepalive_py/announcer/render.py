@@ -400,5 +400,9 @@ def router_id(candidates: Sequence[Address | None]) -> Address:
 
 
 def _last_32_bits(address: Address) -> Address:
-    """Return the last 32 bits as an IPv4 address: the router ID of a switch with an IPv6 peer."""
-    return ip_address(int(address) & 0xFFFFFFFF)
+    """Return the last 32 bits as an IPv4 address: the router ID of a switch with an IPv6 peer.
+
+    Trailing groups of 32 zeros are skipped, as at the lower end of a /127, because 0.0.0.0 is no router ID.
+    """
+    groups = (int(address) >> shift & 0xFFFFFFFF for shift in range(0, address.max_prefixlen, 32))
+    return ip_address(next(filter(None, groups), 0))

@@ -118,3 +118,8 @@ def test_a_switch_always_has_a_router_id_and_a_note_if_it_depends_on_the_node(ru
     assert (line.format("10.1.2.1") in out.splitlines(), "set --router-id" in err) == (True, True)
     out, err = run(node_text(2), f"{kind} --switch tor --router-id 10.0.0.1")
     assert (line.format("10.0.0.1") in out.splitlines(), "--router-id" in err) == (True, False)
+
+
+def test_a_switch_at_the_lower_end_of_a_link_gets_a_valid_router_id(run):
+    out, _ = run(node_text(2).replace("fd00:1:2::1", "fd00:1:2::"), "bird --switch tor6")
+    assert "router id 0.2.0.0;" in out.splitlines()
