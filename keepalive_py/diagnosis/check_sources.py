@@ -6,7 +6,7 @@ or the node's first IPv4 address in the server's subnet.
 
 That the server has the address is only a guess: it may take its clients by REDIRECT, and the addresses of a
 firewall mark are unknown. A check that passes refutes the guess. The table shows that, also to a doctor
-without a daemon, because a server whose check fails gets no connections.
+without a daemon, because a server whose check fails leaves it, or with `inhibit_on_failure` has weight 0.
 """
 
 from __future__ import annotations
@@ -79,12 +79,19 @@ class CheckSources:
     def problems(self, service: Service, entry: ServiceEntry | None) -> Iterator[Problem]:
         """Yield the suspect checks, unless one passes from the same source. `entry` is that of the table."""
         suspects = list(self._suspects(service))
+        if not suspects:
+            return
         # This is a copy, because the daemon may change the entry meanwhile.
-        destinations = dict(entry.destinations) if entry and suspects else {}
-        serving = {endpoint.address for endpoint, destination in destinations.items() if destination.weight}
-        passing = {suspect.source for suspect in suspects if suspect.server.endpoint.address in serving}
+        destinations = dict(entry.destinations) if entry else {}
+        inhibited = {rs.endpoint.address for rs in service.vs.real_servers if rs.inhibit_on_failure}
+        healthy = {
+            endpoint.address
+            for endpoint, destination in destinations.items()
+            if destination.weight or endpoint.address not in inhibited
+        }
+        passing = {suspect.source for suspect in suspects if suspect.server.endpoint.address in healthy}
         if service.vs.depool_threshold:  # it keeps some servers although their checks fail
-            passing -= {each.source for each in suspects if each.server.endpoint.address not in serving}
+            passing -= {each.source for each in suspects if each.server.endpoint.address not in healthy}
         for suspect in suspects:
             if suspect.source not in passing:
                 yield self._problem(service, *suspect)

@@ -114,3 +114,7 @@ def test_a_check_that_passes_refutes_the_warning_about_its_source(tmp_path, name
         shell(farm.servers[0], "nft delete table inet wall")
         eventually(lambda: not is_reported(STATUS), within=3 * TIMEOUT, what=farm.daemon.tail)
         assert not is_reported(DOCTOR)
+        # A server with weight 0 can still pass its check.
+        farm.daemon.config.write_text(farm.daemon.config.read_text().replace("weight 1", "weight 0"))
+        farm.daemon.reload_and_wait()
+        assert not is_reported(DOCTOR)
