@@ -171,13 +171,13 @@ def test_a_shared_local_address_is_critical_until_either_member_gives_it_up(pair
         settings = replace(node.settings, local_addresses=addresses, exclusive_addresses=exclusive)
         node.namespace.call(node.replicator.set_services, settings)
 
-    def expect(*members):
+    def expect(*members, severity="critical"):
         def named():
             problems = [each for node in pair for each in node.namespace.call(conditions.current).problems()]
             shared = [each for each in problems if each.kind == "local_addresses_shared"]
             return {(each.where, each.evidence, each.severity.value) for each in shared}
 
-        right = {(f"member {member}", "10.200.1.1", "critical") for member in members}
+        right = {(f"member {member}", "10.200.1.1", severity) for member in members}
         equal(named, right, within=TIMEOUT, what="the problems of both members")
 
     other, six = socket.inet_aton("10.200.2.1"), ip_address("fd00:200::1").packed
@@ -189,6 +189,10 @@ def test_a_shared_local_address_is_critical_until_either_member_gives_it_up(pair
     expect()
     use(second, other, LOCAL)
     expect(FIRST, SECOND)
+    for node in pair:
+        node.settings = replace(node.settings, may_be_pair=True)
+        use(node, LOCAL)
+    expect(FIRST, SECOND, severity="warning")
     for node in pair:
         use(node, LOCAL, is_exclusive=False)
     expect()

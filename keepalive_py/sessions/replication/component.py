@@ -159,6 +159,7 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
         mark=1 << config.global_defs.mark_bit,
         proxied=_proxied_addresses(config),
         exclusive_addresses=tuple(address.packed for address in exclusive),
+        may_be_pair=not block.local_ranges and not config.extensions.get("bgp_announcer"),
     )
 
 

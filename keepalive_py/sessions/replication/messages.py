@@ -233,6 +233,7 @@ class Settings:
     pools: bytes  # digest of the services whose connections need the same real servers on all nodes
     proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
     exclusive_addresses: tuple[bytes, ...] = ()  # the local addresses that no other node may use
+    may_be_pair: bool = False  # the file does not show that several nodes serve at once
     # A digest of the three TLS files, so that renewed files make the settings differ.
     certificates: bytes = b""
     # The firewall mark of the worker's heartbeat packets; see `rules`.
@@ -248,6 +249,7 @@ class Settings:
             pools=new.pools,
             proxied=new.proxied,
             exclusive_addresses=new.exclusive_addresses,
+            may_be_pair=new.may_be_pair,
         )
 
 

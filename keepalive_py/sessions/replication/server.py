@@ -141,7 +141,7 @@ class ReplicationServer:
                         )
                     elif kind == Kind.EXCLUSIVE:
                         shared_addresses.receive(address_size, body)
-                        shared_addresses.compare(self._settings.local_addresses)
+                        shared_addresses.compare(self._settings)
                     elif kind == Kind.COMPARE:
                         self._on_compare(member)
                     elif kind == Kind.COMPARED:
@@ -190,7 +190,7 @@ class ReplicationServer:
     def set_services(self, settings: Settings) -> None:
         self._settings = settings
         for shared_addresses in self._shared_addresses:
-            shared_addresses.compare(settings.local_addresses)
+            shared_addresses.compare(settings)
 
     def set_pools(self, digest: bytes) -> None:
         if digest != self._pools:

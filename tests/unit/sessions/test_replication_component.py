@@ -62,3 +62,18 @@ def test_a_pair_whose_addresses_another_program_moves_may_share_them(blocks: str
     block = session_replication_of(config.extensions)
     settings = component.settings_of(config, block, ip_address("10.3.0.1"), ())
     assert settings.exclusive_addresses == (ip_address("10.200.1.1").packed,) * is_exclusive
+
+
+@pytest.mark.parametrize(
+    ("text", "may_be_pair"),
+    [
+        (FULLNAT, True),
+        (FULLNAT + BGP, False),
+        (FULLNAT.replace("key /", "local_range 10.200.0.0/16\nkey /"), False),
+    ],
+    ids=["plain", "announcer", "local range"],
+)
+def test_only_routing_shows_that_several_nodes_serve_at_once(text: str, may_be_pair: bool) -> None:
+    config = loaded(text).config
+    block = session_replication_of(config.extensions)
+    assert component.settings_of(config, block, ip_address("10.3.0.1"), ()).may_be_pair is may_be_pair
