@@ -59,6 +59,7 @@ META_L4PROTO: Final = 16
 # The keys of a `ct` expression.
 CT_STATE: Final = 0
 CT_STATUS: Final = 2
+CT_SOURCES: Final = (8, 19, 21)  # NFT_CT_SRC, NFT_CT_SRC_IP, NFT_CT_SRC_IP6
 
 LOOKUP_INVERTED: Final = 1  # a flag of a `lookup` expression
 INTERFACE_NAME_SIZE: Final = 16
@@ -73,6 +74,10 @@ HARMLESS: Final = frozenset(("counter", "log", "last", "LOG", "NFLOG", "MARK", "
 DIVERTING: Final = frozenset(
     ("nat", "masq", "redir", "queue", "synproxy", "tproxy", "fwd", "objref", "target")
 )
+# The matches of iptables that usually choose clients by their address.
+ADDRESS_MATCHES: Final = frozenset(("set", "iprange", "recent", "hashlimit", "connlimit", "geoip"))
+# Where the network header has the protocol, the source and the destination.
+HEADER_OFFSETS: Final = {Family.INET: (9, 12, 16), Family.INET6: (6, 8, 24)}
 REGISTER_BYTES: Final = 64
 UNKNOWN_VERDICT: Final = Verdict(ACCEPT, "?")  # the packet may pass, and it may not
 RTN_LOCAL: Final = 2
@@ -145,9 +150,7 @@ class Packet:
             if self.protocol is Protocol.TCP:
                 put_number(offset=13, size=1, value=self.tcp_flags)
             return header
-        protocol_offset, source_offset, target_offset = (
-            (9, 12, 16) if self.family is Family.INET else (6, 8, 24)
-        )
+        protocol_offset, source_offset, target_offset = HEADER_OFFSETS[self.family]
         put_number(offset=protocol_offset, size=1, value=self.protocol)
         if self.target:
             header[target_offset : target_offset + len(self.target.packed)] = self.target.packed
@@ -184,13 +187,16 @@ class Decision(NamedTuple):
     """A rule that may give a verdict for a packet.
 
     It `is_final` if it certainly matches, and the packet never gets to the next rule. It `may_deny` if it may
-    lead to a drop, or take the packet past the rest of its chain.
+    lead to a drop, or take the packet past the rest of its chain. It `may_admit` if it may lead to an accept,
+    or is a return. It `tests_client` if it looks at the client's address.
     """
 
     handle: int
     verdict: Verdict
     is_final: bool
     may_deny: bool
+    may_admit: bool
+    tests_client: bool
 
 
 def decisions(
@@ -364,8 +370,11 @@ class _Interpreter:
             may_come_back = verdict.code == JUMP and outcomes.may_return
             if self._explores_all:
                 may_deny = bool(outcomes.rule) or (outcomes.may_return and not may_come_back)
+                may_admit = outcomes.may_accept or verdict.code == RETURN
+                is_final = is_certain and not may_come_back
+                tests_client = any(_reads_client(*each, self._packet) for each in rule.expressions)
                 self.decisions[name].append(
-                    Decision(rule.handle, verdict, is_certain and not may_come_back, may_deny)
+                    Decision(rule.handle, verdict, is_final, may_deny, may_admit, tests_client)
                 )
             may_accept |= outcomes.may_accept
             dropping_rule = outcomes.rule or dropping_rule
@@ -533,6 +542,17 @@ class _Interpreter:
             return nft_set.elements[key] or _Match.MAYBE
         is_inverted = bool(nft.number_in(fields, "flags") & LOOKUP_INVERTED)
         return _Match.YES if is_member != is_inverted else _Match.NO
+
+
+def _reads_client(name: str, fields: Fields, packet: Packet) -> bool:
+    """Return whether an expression reads the client's address. A packet with a known source is an answer."""
+    if name == "payload":
+        _, source_offset, target_offset = HEADER_OFFSETS[packet.family]
+        offset = target_offset if packet.source else source_offset
+        return (nft.number_in(fields, "base"), nft.number_in(fields, "offset")) == (NETWORK_HEADER, offset)
+    if name == "ct":
+        return nft.number_in(fields, "key") in CT_SOURCES
+    return name == "match" and nft.text_of(fields["name"]) in ADDRESS_MATCHES
 
 
 def _masked(byte: int | None, mask: int, flip: int) -> int | None:

@@ -2,6 +2,7 @@
 
 A command opens the firewall no further than it has to. Its rule matches only the packets of the service, and
 goes behind the operator's rules that deny some clients, on the way that the packets take to their drop.
+Where no place is certainly safe, the remedy has no command.
 
 A *way* is a list of `Place`s: each jump or goto from which the packet has not come back, beginning in the
 base chain, and then the place where it ends. That is a drop, or a return or an end that leads to the policy.
@@ -14,15 +15,17 @@ from collections.abc import Sequence
 from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
-from keepalive_py.diagnosis.firewall import Drop, Packet, Ruleset, decisions
+from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
 from keepalive_py.kernel.codecs.nft_trace import Event
 from keepalive_py.kernel.codecs.nftables import ACCEPT, GOTO, JUMP, RETURN
-from keepalive_py.net import Family
+from keepalive_py.net import Address, Family
 from keepalive_py.plan.table import ServiceKey
 
 IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 IPTABLES_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4, NFPROTO_IPV6
+
+Decisions = dict[str, list[Decision]]  # by chain
 
 
 class Match(NamedTuple):
@@ -31,6 +34,7 @@ class Match(NamedTuple):
     family: Family
     nft: list[str]
     iptables: list[str]
+    has_both_directions: bool = False
 
 
 class Place(NamedTuple):
@@ -70,7 +74,7 @@ def connections_of(key: ServiceKey) -> Match:
     if port := key.endpoint.port:
         nft += ["ct", "original", "proto-dst", str(port)]
         iptables += ["--ctorigdstport", str(port)]
-    return Match(key.family, nft, iptables)
+    return Match(key.family, nft, iptables, has_both_directions=True)
 
 
 def too_big_errors(family: Family) -> Match:
@@ -117,13 +121,76 @@ def traced_way(events: Sequence[Event]) -> list[Place]:
     return way or [Place(last.chain, 0)]
 
 
-def _place_to_accept(ruleset: Ruleset, table: Table, way: Sequence[Place], packet: Packet) -> Place:
-    """Return the place of a way before which packets like this one, of any client, are to be accepted.
+def accepting_remedy(
+    ruleset: Ruleset,
+    table: Table,
+    way: Sequence[Place],
+    packet: Packet,
+    match: Match,
+    client: Address | None = None,
+) -> str:
+    """Return the remedy that accepts `match` on a way.
+
+    `packet` has what is the same for all clients, and `client` is the one whose packet was seen to go this
+    way. If the firewall chooses clients by their address, it may have dropped that packet on purpose. The
+    first command then admits only this client.
+    """
+    by_chain = decisions(ruleset, table, [place.chain for place in way], packet)
+    place = _place_to_accept(by_chain, way)
+    for_all = _command(ruleset, table, place, match)
+    skipped = _chain_with_deny_list(by_chain, way[way.index(place) + 1 :])
+    is_denied = _is_chosen_by_address(by_chain, way)
+    if client is not None and (is_denied or _has_allow_list(by_chain)):
+        for_client = _command(ruleset, table, place, _of_client(match, packet, client))
+        remedy = f"the firewall chooses clients by their address; to admit {client}, run `{for_client}`"
+        if is_denied or skipped:
+            return remedy
+        return f"{remedy}; or, if the service is public, run `{for_all}`"
+    if skipped:
+        return (
+            f"accept the service in the chain {skipped}, behind its rules that deny clients; "
+            "first check which other clients are sent to that chain"
+        )
+    return for_all
+
+
+def _is_chosen_by_address(by_chain: Decisions, way: Sequence[Place]) -> bool:
+    """Return whether one of the rules that lead to the drop tests the client's address."""
+    return any(
+        decision.tests_client and decision.handle == place.handle
+        for place in way
+        for decision in by_chain[place.chain]
+    )
+
+
+def _has_allow_list(by_chain: Decisions) -> bool:
+    """Return whether a rule may let the same packet pass if it comes from another client."""
+    return any(
+        decision.tests_client and decision.may_admit
+        for of_chain in by_chain.values()
+        for decision in of_chain
+    )
+
+
+def _denials_before(by_chain: Decisions, place: Place) -> list[Decision]:
+    earlier = takewhile(lambda decision: decision.handle != place.handle, by_chain[place.chain])
+    return [decision for decision in earlier if decision.may_deny]
+
+
+def _chain_with_deny_list(by_chain: Decisions, way: Sequence[Place]) -> str:
+    """Return the last chain of a way that first denies some clients, itself or in another chain, or ""."""
+    for place in reversed(way):
+        if any(each.tests_client or each.verdict.chain for each in _denials_before(by_chain, place)):
+            return place.chain
+    return ""
+
+
+def _place_to_accept(by_chain: Decisions, way: Sequence[Place]) -> Place:
+    """Return the place of a way before which the packets are to be accepted.
 
     It is in the base chain, unless a later chain first denies some clients: it must be behind those rules.
     It is never in a chain to which other rules send clients too, such as one that logs and drops.
     """
-    by_chain = decisions(ruleset, table, [place.chain for place in way], packet)
     chosen = way[0]
     for entry, place in pairwise(way):
         entries = {
@@ -134,19 +201,27 @@ def _place_to_accept(ruleset: Ruleset, table: Table, way: Sequence[Place], packe
         }
         if entries - {entry}:
             break
-        for decision in by_chain[place.chain]:
-            if decision.handle == place.handle:
-                break
-            if decision.may_deny:
-                chosen = place
+        if _denials_before(by_chain, place):
+            chosen = place
     return chosen
 
 
-def accepting_command(
-    ruleset: Ruleset, table: Table, way: Sequence[Place], packet: Packet, match: Match
-) -> str:
-    """Return the command that accepts `match` on a way. `packet` has what is the same for all clients."""
-    chain, handle = _place_to_accept(ruleset, table, way, packet)
+def _of_client(match: Match, packet: Packet, client: Address) -> Match:
+    """Narrow a match to one client."""
+    if match.has_both_directions:
+        nft = ["ct", "original", _ip(match.family), "saddr"]
+        option = "--ctorigsrc"
+    else:
+        side = "d" if packet.source else "s"
+        nft = [_ip(match.family), f"{side}addr"]
+        option = f"-{side}"
+    return match._replace(
+        nft=[*nft, str(client), *match.nft], iptables=[*match.iptables, option, str(client)]
+    )
+
+
+def _command(ruleset: Ruleset, table: Table, before: Place, match: Match) -> str:
+    chain, handle = before
     if _is_of_iptables(table, chain):
         handles = [rule.handle for rule in ruleset.rules(table, chain)]
         place = ["-I", chain, str(handles.index(handle) + 1)] if handle in handles else ["-A", chain]

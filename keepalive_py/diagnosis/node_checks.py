@@ -38,7 +38,7 @@ from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
 from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
 from keepalive_py.diagnosis.firewall_remedies import (
     Match,
-    accepting_command,
+    accepting_remedy,
     connections_of,
     packets_like,
     simulated_way,
@@ -431,7 +431,7 @@ def not_on_link(where: str, evidence: str) -> Problem:
 
 def firewall_problem(ruleset: KernelRuleset, drop: Drop, match: Match, packets: str, where: str) -> Problem:
     """Return the problem of a drop. Its remedy accepts what `match` describes."""
-    remedy = accepting_command(ruleset, drop.base.table, simulated_way(ruleset, drop), drop.packet, match)
+    remedy = accepting_remedy(ruleset, drop.base.table, simulated_way(ruleset, drop), drop.packet, match)
     return Problem(
         "firewall_drops", f"the firewall drops {packets}", where, drop.rule, remedy, Severity.CRITICAL
     )

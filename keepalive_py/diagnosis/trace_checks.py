@@ -35,7 +35,7 @@ from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.firewall import Packet
 from keepalive_py.diagnosis.firewall_remedies import (
     Match,
-    accepting_command,
+    accepting_remedy,
     packets_like,
     too_big_errors,
     traced_way,
@@ -308,7 +308,7 @@ class TraceChecks:
         what = "the firewall drops the ICMP errors that ask for smaller packets, so large transfers hang"
         evidence = f"{rule_name(table, event.chain, event.handle)}: {evidence}"
         family = self._virtual.family
-        remedy = self._accepting_command(dropped, Packet(family=family), too_big_errors(family))
+        remedy = self._accepting_remedy(dropped, Packet(family=family), too_big_errors(family))
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
     def _explain_stall(self) -> _Failure | None:
@@ -401,15 +401,20 @@ class TraceChecks:
             trace.places[-1:] in (["first_forward"], ["first_postrouting"]) and event.family != NETDEV
         )
         match = self._checks.forwarded_match(self._service, packet) if is_forwarded else packets_like(packet)
-        remedy = self._accepting_command(trace, packet, match)
+        # Between a FULLNAT node and its server, a packet does not have the client's address.
+        client = self._client.address if self._client.address in (source.address, target.address) else None
+        remedy = self._accepting_remedy(trace, packet, match, client)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
-    def _accepting_command(self, dropped: Trace, packet: Packet, match: Match) -> str:
+    def _accepting_remedy(
+        self, dropped: Trace, packet: Packet, match: Match, client: Address | None = None
+    ) -> str:
         event = dropped.events[-1]
         if dropped.incoming and "first_output" not in dropped.places:
             packet = replace(packet, incoming=(dropped.incoming, self._reader.incoming_link(dropped)))
         table = Table(event.family, event.table)
-        return accepting_command(self._checks.ruleset, table, traced_way(dropped.events), packet, match)
+        way = traced_way(dropped.events)
+        return accepting_remedy(self._checks.ruleset, table, way, packet, match, client)
 
     def _beyond_limit(self, trace: Trace) -> Finding:
         what = "`max_connections` or `max_connection_rate` drops new connections"

@@ -133,6 +133,10 @@ def keeps_other_ports_closed(farm: Farm) -> None:
         assert client.connect_ex(("10.2.0.1", 2222)) != 0
 
 
+def serves_another_client(farm: Farm) -> None:
+    assert request(farm.client, V, source=DENIED)
+
+
 def switch_off_conntrack(farm: Farm) -> None:
     farm.daemon.kill()  # which would set it again
     shell(farm.node, "sysctl -w net.ipv4.vs.conntrack=0")
@@ -291,6 +295,21 @@ for name, rules in {
 }.items():  # fmt: skip
     CASES[name] = Case("firewall_drops", STATUS, node=rules, denies=True, dataplanes=NFTABLES)
     CASES[f"{name}, by the doctor"] = replace(CASES[name], source=DOCTOR)
+
+# Firewalls that choose by address, and shut out both the client and DENIED. Only the client is to be let in.
+CLIENTS = "10.1.0.0/24"
+ALLOW_LIST = firewall("forward", "policy drop; ct state established accept; ip saddr 10.9.0.0/16 accept")
+for name, rules in {
+    "a deny list": firewall("prerouting", f"ip saddr {{ 10.1.0.2, {DENIED} }} drop"),
+    "a deny list for answers": firewall("forward", f"ip daddr {CLIENTS} drop"),
+    "a deny list of iptables": "iptables -N LOGDROP; iptables -A LOGDROP -j DROP; "
+    "iptables -A FORWARD -m iprange --src-range 10.1.0.2-10.1.0.99 -j LOGDROP",
+    "an allow list": ALLOW_LIST,
+}.items():
+    CASES[name] = Case("firewall_drops", DOCTOR, node=rules, denies=True, dataplanes=NFTABLES)
+CASES["an allow list, for a public service"] = replace(
+    CASES["an allow list"], choice=1, denies=False, verify=serves_another_client
+)
 
 # Faults of DR and TUN servers, which the doctor finds both from the node and on the server.
 ARP_DEFAULTS = "sysctl -w net.ipv4.conf.all.arp_ignore=0 net.ipv4.conf.all.arp_announce=0"

@@ -8,6 +8,7 @@ from ipaddress import ip_address
 import pytest
 from lab.daemons import Keepalived
 from lab.generated_faults import run_cases
+from lab.remedies import commands_of
 from lab.setups import (
     MISTAKES,
     NO_FORWARDING,
@@ -141,7 +142,8 @@ def test_the_remedy_for_a_watched_drop_works(tmp_path):
         with visiting(pair.ask):
             cause = pair.doctor("--wait", "30")["cause"]
         assert (cause["what"], pair.ask()) == ("the firewall drops the answers of the server", False)
-        pair.node.output(["sh", "-ec", cause["remedy"]])
+        _, command = commands_of(cause["remedy"])
+        pair.node.output(["sh", "-ec", command])
         assert pair.ask()
 
 

@@ -9,14 +9,18 @@ import pytest
 from lab.debian import LONG, Machine
 from lab.remedies import (
     BY_ROUTER,
+    DENYING,
     DOCTOR,
     ON_SERVER,
     ROUTED_POOL,
+    STATUS,
+    ZONES,
     Case,
     V,
     Visit,
     check_remedy,
     faulty_site,
+    firewall,
     names,
     rows_of,
 )
@@ -29,6 +33,17 @@ from keepalive_py.lab.waiting import equal, eventually
 @pytest.mark.parametrize("name", names("nftables"))
 def test_the_printed_command_ends_the_problem_and_does_no_harm(tmp_path, name):
     check_remedy(tmp_path, name, "nftables")
+
+
+@pytest.mark.parametrize("source", [STATUS, DOCTOR])
+def test_no_command_passes_by_the_deny_list_of_a_shared_chain(tmp_path, source):
+    rules = ZONES.format("tcp dport 25 accept; jump other", f"{DENYING}; drop")
+    rules += firewall("forward", "ip saddr 10.9.0.0/16 jump zone; jump other")
+    case = Case("firewall_drops", source, node=rules)
+    with faulty_site(tmp_path, case, "nftables") as farm:
+        printed = eventually(Visit(farm, case).reported, within=LONG, what=farm.daemon.tail)
+    for _, problem in printed:
+        assert problem["remedy"].startswith("accept the service in the chain other, behind its rules")
 
 
 def test_the_command_for_a_daemon_that_does_not_run_starts_it(tmp_path):
