@@ -302,7 +302,7 @@ def measure_config_test(pair: Pair) -> Iterator[Row]:
     costs = []
     for daemon in pair:
         daemon.configure("TCP", 10, 10.0)
-        costs.append(min(daemon.test_config() for _ in range(3)))
+        costs.append(statistics.median(daemon.test_config() for _ in range(3)))
     yield Row("`-t` with 10 servers, CPU", costs[0], costs[1], "s")
 
 

@@ -41,7 +41,7 @@ OWN_ADDRESSES: Final = 2  # 127.0.0.1 and that of eth0
 
 
 class Keepalived(Daemon):
-    program = "keepalived"
+    program = os.environ.get("KEEPALIVED", "keepalived")
 
     def command(self) -> list[str]:
         return [*super().command(), "--vrrp", "-G"]
