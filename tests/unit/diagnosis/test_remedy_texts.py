@@ -23,7 +23,7 @@ COMMAND = re.compile(
     r"""(^|['"`]|[:;] )(sysctl -w|ip (-\S+ )?\w+ (add|del|replace|change|set)"""
     r"|nft (add|insert|delete)|ip6?tables -"
     r"|modprobe |systemctl (re)?start|keepalive-ctl (reload(?! --preview)|undrain|clean-up|toa load))"
-    r"|(?<!route)_command\b|remedies\.add_"
+    r"|(?<!route)_command\b|accepting_remedy\b|remedies\.add_"
 )
 CRITICAL = re.compile(r"CRITICAL|\b_?critical\(|self\._failed\(")
 # The kinds whose commands other tests than those of CASES run.
