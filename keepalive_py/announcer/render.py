@@ -15,8 +15,9 @@ import os
 import re
 import shutil
 import sys
+import zlib
 from collections.abc import Iterable, Mapping, Sequence
-from ipaddress import IPv6Network, ip_address, ip_network
+from ipaddress import IPv6Network, ip_network
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
@@ -35,11 +36,13 @@ from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import ConfigError
 from keepalive_py.net import Address
+from keepalive_py.text import encode_text
 
 TEMPLATES: Final = Path(__file__).parent / "templates"
 HOST_PREFIX_LENGTHS: Final = {4: 32, 6: 128}
 DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 WITHOUT_KERNEL_ROUTES: Final = ("exabgp", "gobgp")
+SWITCH_IDS: Final = ip_network("100.64.0.0/10")  # RFC 6598; some routers refuse an ID of class D or E
 MAX_DYNAMIC_NAME: Final = 48  # characters in BIRD's `dynamic name`, which starts the sessions' names
 
 Families = dict[int, list[Network]]  # prefixes by IP version, 4 or 6
@@ -171,9 +174,7 @@ def _switch_values(
     """Return the switch's view: its peers are the nodes, and it has only the IP versions of its sessions.
 
     A routing daemon restarts a session whose name changes, and all sessions if the router ID changes. So
-    nothing depends on the order of the options, and only the default of the router ID depends on the node
-    that renders the file. The switch cannot be left to choose its ID: it may take an address that its mate
-    has too, or have no address yet.
+    nothing depends on the order of the options, or on the node that renders the file.
     """
     peers = peers_of(block, families, switch)
     for peer in peers.values():
@@ -184,8 +185,6 @@ def _switch_values(
     check_neighbours(switch, peers, local.ranges)
     nodes = [node for peer in peers.values() for node in nodes_of(peer, switch)]
     first = next(iter(peers.values()))
-    named = peer_of(block, switch.peer).address
-    chosen_id = router_id([switch.router_id, named, _last_32_bits(named)])
     return {
         "nodes": nodes,
         "mates": _ordered(mate for mate in switch.mates if mate.version in peers),
@@ -193,7 +192,7 @@ def _switch_values(
         "server_networks": _ordered(switch.server_networks),
         "has_bfd": any(peer.bfd for peer in peers.values()),
         "switch_as": first.remote_as,
-        "router_id": chosen_id,
+        "router_id": router_id([switch.router_id, _default_switch_id(block, switch)]),
         "families": {version: families[version] for version in peers},
         "peers": nodes,
     }
@@ -399,10 +398,15 @@ def router_id(candidates: Sequence[Address | None]) -> Address:
     raise ConfigError("a router id needs an IPv4 address: set router_id")
 
 
-def _last_32_bits(address: Address) -> Address:
-    """Return the last 32 bits as an IPv4 address: the router ID of a switch with an IPv6 peer.
+def _default_switch_id(block: BgpAnnouncer, switch: Switch) -> Address:
+    """Return a router ID that is the same on each node, and differs from that of the switch's mate.
 
-    Trailing groups of 32 zeros are skipped, as at the lower end of a /127, because 0.0.0.0 is no router ID.
+    The switch may have another address towards each node, so the ID is a hash of the name of its peer. It
+    cannot be left to choose: it may take an address that its mate has too, or have no address yet. Nodes with
+    only one switch each may give both mates the same name, so there the mate's address counts too.
     """
-    groups = (int(address) >> shift & 0xFFFFFFFF for shift in range(0, address.max_prefixlen, 32))
-    return ip_address(next(filter(None, groups), 0))
+    peer = peer_of(block, switch.peer)
+    words = [peer.name]
+    if sum(each.address.version == peer.address.version for each in block.peers) == 1:
+        words += map(str, _ordered(switch.mates)[:1])
+    return SWITCH_IDS[zlib.crc32(encode_text(" ".join(words))) % SWITCH_IDS.num_addresses]

@@ -199,7 +199,7 @@ def test_each_direction_leaves_a_silent_link(kind, version, switch_as):
 
 def test_retiring_the_node_that_has_rendered_a_switch_keeps_the_session_of_another():
     with Network(4) as net:
-        alone = Switch("switch1", router_id=ip_address("10.0.1.1"))
+        alone = Switch("switch1")
         first = replace(alone, others=(ip_address(net.address(1, 2, 2)),))
         net.start("bird", net.switch[1], rendered(net.config(1, ""), "bird", first))
         for n in (1, 2):

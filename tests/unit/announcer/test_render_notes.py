@@ -1,5 +1,7 @@
 """What `keepalive-ctl render` says beside the file."""
 
+import re
+
 import pytest
 
 from keepalive_py.cli import ctl
@@ -89,12 +91,12 @@ def test_each_node_renders_the_same_file_for_a_switch(run, kind):
         options += [
             f"--mate 10.0.0.{each} --upstream 10.8.0.{each} --servers 10.{each}.0.0/24" for each in mates
         ]
-        return run(node_text(n), f"{kind} --switch tor --router-id 10.0.0.1 {' '.join(options)}")
+        return run(node_text(n), f"{kind} --switch tor {' '.join(options)}")
 
     first = rendered_on(1, (2, 3), (4, 5))
     assert first == rendered_on(3, (3, 2, 1), (5, 4))
     assert "fd00:1:1::2" in first.out
-    assert set(rendered_on(2, (3,), (5,)).out.splitlines()) < set(first.out.splitlines())
+    assert set(rendered_on(2, (3,), (4,)).out.splitlines()) < set(first.out.splitlines())
 
 
 def test_a_switch_gets_no_family_that_only_one_node_would_have(run):
@@ -112,14 +114,32 @@ def test_peers_without_an_uplink_are_one_switch_only_if_both_are_named(run):
     assert "are not one switch" in run(other_as, "bird --switch tor --switch tor6", status=1).err
 
 
-@pytest.mark.parametrize(("kind", "line"), [("bird", "router id {};"), ("frr", " bgp router-id {}")])
-def test_a_switch_always_has_a_router_id_and_a_note_if_it_depends_on_the_node(run, kind, line):
-    out, err = run(node_text(2), f"{kind} --switch tor")
-    assert (line.format("10.1.2.1") in out.splitlines(), "set --router-id" in err) == (True, True)
-    out, err = run(node_text(2), f"{kind} --switch tor --router-id 10.0.0.1")
-    assert (line.format("10.0.0.1") in out.splitlines(), "--router-id" in err) == (True, False)
+@pytest.fixture(params=["bird", "frr"])
+def switch_id(run, request):
+    def rendered(text, options):
+        return re.search(r"router.id ([\d.]+)", run(text, f"{request.param} --switch {options}").out)[1]
+
+    return rendered
 
 
-def test_a_switch_at_the_lower_end_of_a_link_gets_a_valid_router_id(run):
-    out, _ = run(node_text(2).replace("fd00:1:2::1", "fd00:1:2::"), "bird --switch tor6")
-    assert "router id 0.2.0.0;" in out.splitlines()
+@pytest.mark.parametrize("options", ["tor", "tor6", "tor --mate 10.0.0.2"])
+def test_the_router_id_of_a_switch_does_not_depend_on_the_node(switch_id, options):
+    assert switch_id(node_text(1), options) == switch_id(node_text(2), options)
+    assert switch_id(node_text(1), f"{options} --router-id 10.0.0.1") == "10.0.0.1"
+
+
+def test_two_switches_of_a_node_differ_in_their_ids_and_keep_them_when_they_become_mates(switch_id):
+    other = "peer other {\naddress 10.2.1.1\nlocal 10.2.1.2\nremote_as 65000\n}\n"
+    text = node_text(1).replace("peer tor {", other + "peer tor {")
+    assert switch_id(text, "other") != switch_id(text, "tor") == switch_id(text, "tor --mate 10.0.0.2")
+
+
+def test_mates_that_their_nodes_name_alike_differ_in_their_ids(switch_id):
+    first = switch_id(node_text(1), "tor --mate 10.0.0.2")
+    assert first != switch_id(node_text(2), "tor --mate 10.0.0.1")
+    assert first == switch_id(node_text(1), "tor --mate fd00::2 --mate 10.0.0.2")
+
+
+def test_only_a_switch_without_a_given_router_id_has_the_note(run):
+    assert "set --router-id" in run(node_text(1), "bird --switch tor").err
+    assert "--router-id" not in run(node_text(1), "bird --switch tor --router-id 10.0.0.1").err

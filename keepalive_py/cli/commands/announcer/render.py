@@ -58,8 +58,8 @@ VERSION_LEFT_OUT = (
 )
 NODE_LEFT_OUT = "note: --node gives fewer addresses of one IP version than of the other"
 DERIVED_ID = (
-    "note: the router id comes from the switch's address towards this node; set --router-id, a "
-    "different one for each switch, so that the sessions stay up when another node renders the file"
+    "note: the router id is made from the name of the peer, and a new id restarts all sessions of the "
+    "switch; set --router-id if the nodes name this switch differently, or to keep its present id"
 )
 HOST_ROUTE = (
     "note: FRR cannot withdraw the local address {address} while it is on an interface; "
@@ -101,7 +101,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--router-id",
         type=parse_address,
         metavar="ADDRESS",
-        help="with --switch: set its router id, which otherwise comes from the address of PEER",
+        help="with --switch: set its router id, which otherwise comes from the name of PEER",
     )
     parser.add_argument(
         "--template", dest="routing_template", metavar="FILE", help="use this Jinja2 template"
