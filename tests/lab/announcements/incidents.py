@@ -22,6 +22,7 @@ TOLERATED_SHARE = 0.1  # of new connections
 PAGE_MINUTES = 3
 HEALTHY_MINUTES = 2  # before the fault
 SETTLE_TIME = 2.0  # s for the checks to notice a fault that they can see, apart from their timeout
+CHECK_TIMEOUT = 5.0  # s; the default of `connect_timeout`
 WATCH_TIME = 3.0  # s at least
 SAMPLE_TIME = 20.0  # s for a node to take its next sample of connections
 PROBLEM_TIME = 30.0  # s for a problem to begin or end
@@ -64,6 +65,8 @@ class Witness:
     def pages(self):
         """Return the share of the clients that fail at present, and the alerts that would page."""
         time.sleep(SETTLE_TIME)
+        if self.site.fabric.checks_via_service:
+            time.sleep(CHECK_TIMEOUT)  # the checks may end the fault, which then must not count as lasting
         self._next_sample()  # it may still count handshakes from before the fault
         period = self._watch(PAGE_MINUTES)
         names = pages([self._healthy, period], self.site.directory)
