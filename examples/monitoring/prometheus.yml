@@ -12,6 +12,7 @@ scrape_configs:
       - targets: [lb1.example.org:9443, lb2.example.org:9443]
 
   # The agents of real servers behind FULLNAT: the addresses of `listen` in their toa.conf.
+  # Delete this job if you run no agents.
   - job_name: keepalive_py_realservers
     static_configs:
       - targets: [10.0.0.11:6604]
