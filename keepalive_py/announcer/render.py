@@ -183,6 +183,8 @@ def _switch_values(
                 f"peer {peer.name} gets no route: there is no prefix of IPv{peer.address.version}"
             )
     check_neighbours(switch, peers, local.ranges)
+    if switch.router_id and (switch.router_id.version != 4 or switch.router_id.is_unspecified):
+        raise ConfigError(f"{switch.router_id} is no router id: give an IPv4 address other than 0.0.0.0")
     nodes = [node for peer in peers.values() for node in nodes_of(peer, switch)]
     first = next(iter(peers.values()))
     return {
@@ -192,7 +194,7 @@ def _switch_values(
         "server_networks": _ordered(switch.server_networks),
         "has_bfd": any(peer.bfd for peer in peers.values()),
         "switch_as": first.remote_as,
-        "router_id": router_id([switch.router_id, _default_switch_id(block, switch)]),
+        "router_id": switch.router_id or _default_switch_id(block, switch, first),
         "families": {version: families[version] for version in peers},
         "peers": nodes,
     }
@@ -398,14 +400,13 @@ def router_id(candidates: Sequence[Address | None]) -> Address:
     raise ConfigError("a router id needs an IPv4 address: set router_id")
 
 
-def _default_switch_id(block: BgpAnnouncer, switch: Switch) -> Address:
+def _default_switch_id(block: BgpAnnouncer, switch: Switch, peer: BgpPeer) -> Address:
     """Return a router ID that is the same on each node, and differs from that of the switch's mate.
 
     The switch may have another address towards each node, so the ID is a hash of the name of its peer. It
     cannot be left to choose: it may take an address that its mate has too, or have no address yet. Nodes with
     only one switch each may give both mates the same name, so there the mate's address counts too.
     """
-    peer = peer_of(block, switch.peer)
     words = [peer.name]
     if sum(each.address.version == peer.address.version for each in block.peers) == 1:
         words += map(str, _ordered(switch.mates)[:1])

@@ -140,6 +140,15 @@ def test_mates_that_their_nodes_name_alike_differ_in_their_ids(switch_id):
     assert first == switch_id(node_text(1), "tor --mate fd00::2 --mate 10.0.0.2")
 
 
+def test_the_router_id_does_not_depend_on_the_order_of_the_peers(switch_id):
+    assert switch_id(node_text(1), "tor6 --switch tor") == switch_id(node_text(1), "tor --switch tor6")
+
+
+@pytest.mark.parametrize("wrong", ["0.0.0.0", "fd00::1"])
+def test_an_impossible_router_id_is_refused(run, wrong):
+    assert "is no router id" in run(node_text(1), f"bird --switch tor --router-id {wrong}", status=1).err
+
+
 def test_only_a_switch_without_a_given_router_id_has_the_note(run):
     assert "set --router-id" in run(node_text(1), "bird --switch tor").err
     assert "--router-id" not in run(node_text(1), "bird --switch tor --router-id 10.0.0.1").err
