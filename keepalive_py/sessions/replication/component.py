@@ -80,12 +80,10 @@ def _local_addresses(config: Config) -> dict[Address, None]:
 def _exclusive_addresses(config: Config) -> dict[Address, None]:
     """Return the local addresses that no other node may use, as an ordered set.
 
-    On a node of a pair these are only those of the services that BGP announces. Any other service may get its
-    clients through an address that moves, so that only one node uses its local addresses at a time. VRRP
-    moves that address, or with `ha_suspend` another program.
+    A service that BGP does not announce may get its clients through an address that moves, so that only one
+    node uses its local addresses at a time. That is any address of VRRP, to which the clients may be routed,
+    or, if the service has `ha_suspend`, one that another program moves.
     """
-    if not config.vrrp_instances and not any(vs.ha_suspend for vs in config.virtual_servers):
-        return _local_addresses(config)
     of_vrrp = {line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses}
     blocks = [
         block for block in config.extensions.get("bgp_announcer", ()) if isinstance(block, BgpAnnouncer)
@@ -98,7 +96,10 @@ def _exclusive_addresses(config: Config) -> dict[Address, None]:
         addresses = {endpoint.address for endpoint in endpoints} - of_vrrp
         return any(address in prefix for address in addresses for prefix in prefixes)
 
-    return _local_addresses_of(filter(is_announced, config.virtual_servers), config)
+    def is_active_on_each_node(vs: VirtualServer) -> bool:
+        return not (config.vrrp_instances or vs.ha_suspend) or is_announced(vs)
+
+    return _local_addresses_of(filter(is_active_on_each_node, config.virtual_servers), config)
 
 
 def _local_addresses_of(virtual_servers: Iterable[VirtualServer], config: Config) -> dict[Address, None]:

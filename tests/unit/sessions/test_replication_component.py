@@ -43,6 +43,7 @@ BGP = "bgp_announcer {\nprefix 192.0.2.0/24\n}\n"
     [
         ("", True),
         (BGP, True),
+        ("virtual_server 192.0.2.99 80 {\nlb_algo rr\nlb_kind NAT\nprotocol TCP\nha_suspend\n}\n", True),
         (VRRP.format("192.0.2.10"), False),
         (VRRP.format("10.0.0.254"), False),  # the clients may be routed to that address
         (VRRP.format("192.0.2.10") + BGP, False),
