@@ -89,6 +89,8 @@ class CheckSources:
             for endpoint, destination in destinations.items()
             if destination.weight or endpoint.address not in inhibited
         }
+        if service.vs.sorry_server:  # it is in the table because checks fail
+            healthy.discard(service.vs.sorry_server.endpoint.address)
         passing = {suspect.source for suspect in suspects if suspect.server.endpoint.address in healthy}
         if service.vs.depool_threshold:  # it keeps some servers although their checks fail
             passing -= {each.source for each in suspects if each.server.endpoint.address not in healthy}

@@ -1,6 +1,7 @@
 """The commands that problems print as their remedies, with IPVS."""
 
 import subprocess
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -79,6 +80,18 @@ def test_checks_from_an_address_of_vrrp_are_named_and_a_host_prefix_ends_that(tm
             equal(farm.problems, set(), within=TIMEOUT, what=farm.daemon.tail)
             farm.warm_up()
         assert "deprecated" in shell(farm.node, f"ip address show to {VIP[6]}")
+
+
+def test_a_real_server_that_stays_as_the_sorry_server_shows_no_passing_check(tmp_path):
+    usual = CASES["checks from the virtual address"]
+    case = replace(
+        usual, config=usual.config.replace("lvs_sched rr", "lvs_sched rr\nsorry_server fd02::11 80")
+    )
+    with faulty_site(tmp_path, case, "ipvs") as farm:
+        eventually(
+            lambda: farm.daemon.status()["servers"]["alive"] == 0, within=TIMEOUT, what=farm.daemon.tail
+        )
+        assert case.kind in {row["kind"] for row in rows_of(farm.doctor())}
 
 
 GATEWAY = "fd02::f0"
