@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import math
 import os
 import time
 from collections import Counter, defaultdict
@@ -101,6 +102,7 @@ INTERVAL: Final = 1.0  # s between two runs of the monitors "forwarding", "DPVS"
 INSPECTION_INTERVAL: Final = 2.0  # s between two runs of the monitor "network"
 # The share of one processor that each monitor may use. `Pace` lengthens the pause after a costly run.
 CPU_SHARE: Final = 0.01
+MAX_SAMPLE_PAUSE: Final = 20.0  # s; the alert rules take counters of handshakes that stand for 30 s as idle
 # The lower share of the network monitor on a node with several batches, where that monitor always has work to
 # do.
 BATCHED_CPU_SHARE: Final = 0.004
@@ -230,7 +232,7 @@ class Diagnosis(Component):
             await self._repeat("DPVS", self._watch_dpvs, INTERVAL, awaits_first_run=is_first)
         await self._start_ftp_monitor(config)
         if is_kernel:
-            await self._repeat("connections", self._watch_connections, INTERVAL)
+            await self._repeat("connections", self._watch_connections, INTERVAL, max_pause=MAX_SAMPLE_PAUSE)
             await self._repeat(
                 "network",
                 self._watch_network,
@@ -316,14 +318,17 @@ class Diagnosis(Component):
         interval: float,
         *,
         awaits_first_run: bool = False,
+        max_pause: float = math.inf,
     ) -> None:
         """Run `monitor` periodically. It returns the processor time that it took, which can lengthen the
-        pause.
+        pause up to `max_pause`.
 
         While a monitor fails, the problems of its last successful run stay. With `awaits_first_run`, the
         first run is now and is awaited. Otherwise it is after `interval` seconds.
         """
-        pace = self._paces.setdefault(subject, Pace(ROUTINE, share=CPU_SHARE, interval=interval))
+        pace = self._paces.setdefault(
+            subject, Pace(ROUTINE, share=CPU_SHARE, interval=interval, max_pause=max_pause)
+        )
         pace.pause = interval
 
         async def attempt() -> None:
