@@ -26,7 +26,8 @@ import operator
 import sys
 import typing
 from bisect import bisect, bisect_left
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import dropwhile
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass
@@ -76,6 +77,8 @@ DIVERTING: Final = frozenset(
 )
 # The matches of iptables that usually choose clients by their address.
 ADDRESS_MATCHES: Final = frozenset(("set", "iprange", "recent", "hashlimit", "connlimit", "geoip"))
+# Expressions and matches of iptables that choose clients by how many have come.
+LIMITS: Final = frozenset(("limit", "connlimit", "quota"))
 # Where the network header has the protocol, the source and the destination.
 HEADER_OFFSETS: Final = {Family.INET: (9, 12, 16), Family.INET6: (6, 8, 24)}
 REGISTER_BYTES: Final = 64
@@ -188,7 +191,8 @@ class Decision(NamedTuple):
 
     It `is_final` if it certainly matches, and the packet never gets to the next rule. It `may_deny` if it may
     lead to a drop, or take the packet past the rest of its chain. It `may_admit` if it may lead to an accept,
-    or is a return. It `tests_client` if it looks at the client's address.
+    or past the rest of its chain. It `tests_client` if it looks at the client's address,
+    `tests_interface` if it looks at the interface towards the client, and `has_limit` if it counts packets.
     """
 
     handle: int
@@ -197,6 +201,8 @@ class Decision(NamedTuple):
     may_deny: bool
     may_admit: bool
     tests_client: bool
+    tests_interface: bool
+    has_limit: bool
 
 
 def decisions(
@@ -207,6 +213,18 @@ def decisions(
     for chain in chains:
         interpreter.chain(chain)
     return interpreter.decisions
+
+
+def later_denial(ruleset: Ruleset, table: Table, chain: str, handle: int, packet: Packet) -> str:
+    """Return the name of a rule that denies some clients after they have passed this one, or ""."""
+    later = list(dropwhile(lambda rule: rule.handle != handle, ruleset.rules(table, chain)))[1:]
+    interpreter = _Interpreter(Simulation(ruleset), table, packet, explores_all=True)
+    interpreter.run_rules(chain, later)
+    for name, of_chain in interpreter.decisions.items():
+        for decision in of_chain:
+            if (decision.tests_client or decision.has_limit) and decision.may_deny and not decision.may_admit:
+                return rule_name(table, name, decision.handle)
+    return ""
 
 
 def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.maxsize) -> Drop | None:
@@ -350,15 +368,16 @@ class _Interpreter:
             # A placeholder that ends the recursion if chains jump in a circle. They can seem to, if the rules
             # have changed while they were read.
             self._chain_outcomes[name] = _Outcomes(may_accept=True)
-            self._chain_outcomes[name] = self._run_chain(name)
+            self._chain_outcomes[name] = self.run_rules(name, self._ruleset.rules(self._table, name))
         return self._chain_outcomes[name]
 
-    def _run_chain(self, name: str) -> _Outcomes:
+    def run_rules(self, name: str, rules: Iterable[Rule]) -> _Outcomes:
+        """Return the outcomes of these rules of the chain `name`."""
         may_accept = False
         may_return = False
         dropping_rule = ""
         self.decisions[name] = []
-        for rule in self._ruleset.rules(self._table, name):
+        for rule in rules:
             verdict, is_certain = self._run_rule(rule)
             if verdict.code != BREAK:
                 self.matching.append((name, rule))
@@ -369,13 +388,18 @@ class _Interpreter:
                 return outcomes
             may_come_back = verdict.code == JUMP and outcomes.may_return
             if self._explores_all:
-                may_deny = bool(outcomes.rule) or (outcomes.may_return and not may_come_back)
-                may_admit = outcomes.may_accept or verdict.code == RETURN
-                is_final = is_certain and not may_come_back
-                tests_client = any(_reads_client(*each, self._packet) for each in rule.expressions)
-                self.decisions[name].append(
-                    Decision(rule.handle, verdict, is_final, may_deny, may_admit, tests_client)
+                may_skip_rest = outcomes.may_return and not may_come_back
+                decision = Decision(
+                    rule.handle,
+                    verdict,
+                    is_final=is_certain and not may_come_back,
+                    may_deny=bool(outcomes.rule) or may_skip_rest,
+                    may_admit=outcomes.may_accept or may_skip_rest,
+                    tests_client=any(_reads_client(*each, self._packet) for each in rule.expressions),
+                    tests_interface=any(_reads_interface(*each, self._packet) for each in rule.expressions),
+                    has_limit=any(_is_limit(*each) for each in rule.expressions),
                 )
+                self.decisions[name].append(decision)
             may_accept |= outcomes.may_accept
             dropping_rule = outcomes.rule or dropping_rule
             if may_come_back:
@@ -552,7 +576,19 @@ def _reads_client(name: str, fields: Fields, packet: Packet) -> bool:
         return (nft.number_in(fields, "base"), nft.number_in(fields, "offset")) == (NETWORK_HEADER, offset)
     if name == "ct":
         return nft.number_in(fields, "key") in CT_SOURCES
-    return name == "match" and nft.text_of(fields["name"]) in ADDRESS_MATCHES
+    if name == "match":
+        return nft.text_of(fields["name"]) in ADDRESS_MATCHES or nft_rules.tests_original_source(fields)
+    return False
+
+
+def _is_limit(name: str, fields: Fields) -> bool:
+    return (nft.text_of(fields["name"]) if name == "match" else name) in LIMITS
+
+
+def _reads_interface(name: str, fields: Fields, packet: Packet) -> bool:
+    """Return whether an expression reads the interface on which a request comes, or an answer leaves."""
+    keys = (META_OIF, META_OIFNAME) if packet.source else (META_IIF, META_IIFNAME)
+    return name == "meta" and nft.number_in(fields, "key") in keys
 
 
 def _masked(byte: int | None, mask: int, flip: int) -> int | None:

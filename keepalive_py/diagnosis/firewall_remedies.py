@@ -15,7 +15,8 @@ from collections.abc import Sequence
 from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
-from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions
+from keepalive_py.dataclasses import replace
+from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions, later_denial
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
 from keepalive_py.kernel.codecs.nft_trace import Event
 from keepalive_py.kernel.codecs.nftables import ACCEPT, GOTO, JUMP, RETURN
@@ -132,20 +133,26 @@ def accepting_remedy(
     """Return the remedy that accepts `match` on a way.
 
     `packet` has what is the same for all clients, and `client` is the one whose packet was seen to go this
-    way. If the firewall chooses clients by their address, it may have dropped that packet on purpose. The
-    first command then admits only this client.
+    way. If the firewall admits only some clients, by their address, their interface or a limit, it may have
+    dropped that packet on purpose. The first command then admits only this client.
     """
-    by_chain = decisions(ruleset, table, [place.chain for place in way], packet)
+    chains = [place.chain for place in way]
+    by_chain = decisions(ruleset, table, chains, packet)
     place = _place_to_accept(by_chain, way)
     for_all = _command(ruleset, table, place, match)
     skipped = _chain_with_deny_list(by_chain, way[way.index(place) + 1 :])
-    is_denied = _is_chosen_by_address(by_chain, way)
-    if client is not None and (is_denied or _has_allow_list(by_chain)):
-        for_client = _command(ruleset, table, place, _of_client(match, packet, client))
-        remedy = f"the firewall chooses clients by their address; to admit {client}, run `{for_client}`"
-        if is_denied or skipped:
-            return remedy
-        return f"{remedy}; or, if the service is public, run `{for_all}`"
+    later = next(filter(None, (later_denial(ruleset, table, *each, packet) for each in way)), "")
+    if client is not None:
+        is_denied = _is_chosen(by_chain, way)
+        on_any_interface = decisions(ruleset, table, chains, replace(packet, incoming=None))
+        if is_denied or later or _admits_others(on_any_interface):
+            for_client = _command(ruleset, table, place, _of_client(match, packet, client))
+            remedy = f"the firewall admits only some clients; to admit {client}, run `{for_client}`"
+            if is_denied or skipped or later:
+                return remedy
+            return f"{remedy}; or, if the service is public, run `{for_all}`"
+    if later:
+        return f"exempt the service from this drop without accepting it, because {later} denies some clients"
     if skipped:
         return (
             f"accept the service in the chain {skipped}, behind its rules that deny clients; "
@@ -154,19 +161,19 @@ def accepting_remedy(
     return for_all
 
 
-def _is_chosen_by_address(by_chain: Decisions, way: Sequence[Place]) -> bool:
-    """Return whether one of the rules that lead to the drop tests the client's address."""
+def _is_chosen(by_chain: Decisions, way: Sequence[Place]) -> bool:
+    """Return whether one of the rules that lead to the drop tests the client's address, or is a limit."""
     return any(
-        decision.tests_client and decision.handle == place.handle
+        (decision.tests_client or decision.has_limit) and decision.handle == place.handle
         for place in way
         for decision in by_chain[place.chain]
     )
 
 
-def _has_allow_list(by_chain: Decisions) -> bool:
-    """Return whether a rule may let the same packet pass if it comes from another client."""
+def _admits_others(by_chain: Decisions) -> bool:
+    """Return whether the same packet may pass if it comes from another client, or on another interface."""
     return any(
-        decision.tests_client and decision.may_admit
+        ((decision.tests_client or decision.has_limit) and decision.may_admit) or decision.tests_interface
         for of_chain in by_chain.values()
         for decision in of_chain
     )

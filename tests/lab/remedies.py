@@ -304,7 +304,17 @@ for name, rules in {
     "a deny list for answers": firewall("forward", f"ip daddr {CLIENTS} drop"),
     "a deny list of iptables": "iptables -N LOGDROP; iptables -A LOGDROP -j DROP; "
     "iptables -A FORWARD -m iprange --src-range 10.1.0.2-10.1.0.99 -j LOGDROP",
+    "a deny list of conntrack": "iptables -A FORWARD -m conntrack --ctorigsrc 10.1.0.0/25 -j DROP",
     "an allow list": ALLOW_LIST,
+    "an allow list by goto": ZONES.format("counter", "counter")
+    + firewall("prerouting", f"ip saddr 10.9.0.0/16 goto zone; ip daddr {V} drop"),
+    "a closed interface": firewall("prerouting", f"iifname eth0 ip daddr {V} drop"),
+    "another open interface": firewall(
+        "forward", "policy drop; ct state established accept; iifname lo accept"
+    ),
+    "a limit": firewall("prerouting", f"ip daddr {V} limit rate over 1 bytes/second drop"),
+    "a deny list behind the drop": ZONES.format(f"ip daddr {V} drop", DENYING)
+    + firewall("prerouting", "jump zone; jump other"),
 }.items():
     CASES[name] = Case("firewall_drops", DOCTOR, node=rules, denies=True, dataplanes=NFTABLES)
 CASES["an allow list, for a public service"] = replace(

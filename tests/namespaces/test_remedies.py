@@ -9,6 +9,7 @@ import pytest
 from lab.debian import LONG, Machine
 from lab.remedies import (
     BY_ROUTER,
+    CASES,
     DENYING,
     DOCTOR,
     ON_SERVER,
@@ -44,6 +45,13 @@ def test_no_command_passes_by_the_deny_list_of_a_shared_chain(tmp_path, source):
         printed = eventually(Visit(farm, case).reported, within=LONG, what=farm.daemon.tail)
     for _, problem in printed:
         assert problem["remedy"].startswith("accept the service in the chain other, behind its rules")
+
+
+def test_no_command_of_status_passes_by_a_deny_list_behind_the_drop(tmp_path):
+    case = Case("firewall_drops", STATUS, node=CASES["a deny list behind the drop"].node)
+    with faulty_site(tmp_path, case, "nftables") as farm:
+        ((_, problem),) = eventually(Visit(farm, case).reported, within=LONG, what=farm.daemon.tail)
+    assert problem["remedy"].startswith("exempt the service from this drop without accepting it")
 
 
 def test_the_command_for_a_daemon_that_does_not_run_starts_it(tmp_path):

@@ -34,6 +34,7 @@ XT_MULTIPORT_SOURCE: Final = 0
 XT_MULTIPORT_EITHER: Final = 2
 XT_ADDRTYPE_INVERT_DEST: Final = 2
 XT_CONNTRACK_STATE: Final = 1
+XT_CONNTRACK_ORIGINAL_SOURCE: Final = 4
 XT_CONNTRACK_FLAGS_OFFSET: Final = 146
 XT_INVERT_SOURCE_PORT: Final = 1
 XT_INVERT_TARGET_PORT: Final = 2
@@ -229,6 +230,14 @@ def decode_match(fields: Fields) -> list[Test] | None:
     if name == "conntrack" and revision >= 2:
         return _decode_conntrack_state(info)
     return None
+
+
+def tests_original_source(fields: Fields) -> bool:
+    """Return whether an extension of iptables is `conntrack` with `--ctorigsrc`."""
+    if text_of(fields["name"]) != "conntrack" or number_in(fields, "rev") < 1:
+        return False
+    (match_flags,) = struct.unpack_from("=H", fields["info"], XT_CONNTRACK_FLAGS_OFFSET)
+    return bool(match_flags & XT_CONNTRACK_ORIGINAL_SOURCE)
 
 
 def _never_passes(subject: str) -> Test:
