@@ -405,9 +405,9 @@ def _default_switch_id(block: BgpAnnouncer, switch: Switch, peer: BgpPeer) -> Ad
 
     The switch may have another address towards each node, so the ID is a hash of the name of its peer. It
     cannot be left to choose: it may take an address that its mate has too, or have no address yet. Nodes with
-    only one switch each may give both mates the same name, so there the mate's address counts too.
+    only one switch each may give all switches the same name, so there the mates' addresses count too.
     """
     words = [peer.name]
     if sum(each.address.version == peer.address.version for each in block.peers) == 1:
-        words += map(str, _ordered(switch.mates)[:1])
+        words += (str(mate) for mate in _ordered(switch.mates) if mate.version == peer.address.version)
     return SWITCH_IDS[zlib.crc32(encode_text(" ".join(words))) % SWITCH_IDS.num_addresses]

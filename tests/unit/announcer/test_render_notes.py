@@ -96,7 +96,7 @@ def test_each_node_renders_the_same_file_for_a_switch(run, kind):
     first = rendered_on(1, (2, 3), (4, 5))
     assert first == rendered_on(3, (3, 2, 1), (5, 4))
     assert "fd00:1:1::2" in first.out
-    assert set(rendered_on(2, (3,), (4,)).out.splitlines()) < set(first.out.splitlines())
+    assert set(rendered_on(2, (3,), (4, 5)).out.splitlines()) < set(first.out.splitlines())
 
 
 def test_a_switch_gets_no_family_that_only_one_node_would_have(run):
@@ -138,6 +138,10 @@ def test_mates_that_their_nodes_name_alike_differ_in_their_ids(switch_id):
     first = switch_id(node_text(1), "tor --mate 10.0.0.2")
     assert first != switch_id(node_text(2), "tor --mate 10.0.0.1")
     assert first == switch_id(node_text(1), "tor --mate fd00::2 --mate 10.0.0.2")
+    of_three = {
+        switch_id(node_text(1), f"tor --mate 10.0.0.{a} --mate 10.0.0.{b}") for a, b in ("12", "13", "23")
+    }
+    assert len(of_three) == 3
 
 
 def test_the_router_id_does_not_depend_on_the_order_of_the_peers(switch_id):
