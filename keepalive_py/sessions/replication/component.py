@@ -82,7 +82,7 @@ def _exclusive_addresses(config: Config) -> dict[Address, None]:
 
     A service that BGP does not announce may get its clients through an address that moves, so that only one
     node uses its local addresses at a time. That is any address of VRRP, to which the clients may be routed,
-    or, if the service has `ha_suspend`, one that another program moves.
+    or the address of a service with `ha_suspend`, which another program moves.
     """
     of_vrrp = {line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses}
     blocks = [
@@ -91,13 +91,16 @@ def _exclusive_addresses(config: Config) -> dict[Address, None]:
     prefixes = [prefix for block in blocks for prefix in block.prefixes]
     prefixes += [ip_network(vip.address) for block in blocks for vip in block.vips]
 
-    def is_announced(vs: VirtualServer) -> bool:
+    def addresses_of(vs: VirtualServer) -> set[Address]:
         endpoints = filter(None, (slot.service.key.endpoint for slot in slots(vs, config)))
-        addresses = {endpoint.address for endpoint in endpoints} - of_vrrp
-        return any(address in prefix for address in addresses for prefix in prefixes)
+        return {endpoint.address for endpoint in endpoints}
+
+    suspended = {address for vs in config.virtual_servers if vs.ha_suspend for address in addresses_of(vs)}
 
     def is_active_on_each_node(vs: VirtualServer) -> bool:
-        return not (config.vrrp_instances or vs.ha_suspend) or is_announced(vs)
+        if not config.vrrp_instances and not vs.ha_suspend and suspended.isdisjoint(addresses_of(vs)):
+            return True
+        return any(address in prefix for address in addresses_of(vs) - of_vrrp for prefix in prefixes)
 
     return _local_addresses_of(filter(is_active_on_each_node, config.virtual_servers), config)
 

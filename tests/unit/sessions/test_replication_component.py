@@ -35,6 +35,8 @@ virtual_server 192.0.2.10 80 {
 }
 """
 VRRP = "vrrp_instance web {{\ninterface eth0\nvirtual_router_id 7\nvirtual_ipaddress {{\n{}\n}}\n}}\n"
+SUSPENDED = "virtual_server {} 81 {{\nlb_algo rr\nlb_kind NAT\nprotocol TCP\n"
+SUSPENDED += "ha_suspend\nreal_server 10.3.0.11 81 {{\n}}\n}}\n"
 BGP = "bgp_announcer {\nprefix 192.0.2.0/24\n}\n"
 
 
@@ -43,7 +45,8 @@ BGP = "bgp_announcer {\nprefix 192.0.2.0/24\n}\n"
     [
         ("", True),
         (BGP, True),
-        ("virtual_server 192.0.2.99 80 {\nlb_algo rr\nlb_kind NAT\nprotocol TCP\nha_suspend\n}\n", True),
+        (SUSPENDED.format("192.0.2.99"), True),
+        (SUSPENDED.format("192.0.2.10"), False),
         (VRRP.format("192.0.2.10"), False),
         (VRRP.format("10.0.0.254"), False),  # the clients may be routed to that address
         (VRRP.format("192.0.2.10") + BGP, False),
