@@ -89,7 +89,8 @@ class CheckSources:
             for endpoint, destination in destinations.items()
             if destination.weight or endpoint.address not in inhibited
         }
-        if service.vs.sorry_server:  # it is in the table because checks fail
+        # The sorry server is in the table also while its check fails, so let the other servers decide.
+        if service.vs.sorry_server and len(suspects) > 1:
             healthy.discard(service.vs.sorry_server.endpoint.address)
         passing = {suspect.source for suspect in suspects if suspect.server.endpoint.address in healthy}
         if service.vs.depool_threshold:  # it keeps some servers although their checks fail
