@@ -56,6 +56,8 @@ META_IIFNAME: Final = 6
 META_OIFNAME: Final = 7
 META_NFPROTO: Final = 15
 META_L4PROTO: Final = 16
+META_IIFGROUP: Final = 21
+META_OIFGROUP: Final = 22
 
 # The keys of a `ct` expression.
 CT_STATE: Final = 0
@@ -63,6 +65,7 @@ CT_STATUS: Final = 2
 CT_SOURCES: Final = (8, 19, 21)  # NFT_CT_SRC, NFT_CT_SRC_IP, NFT_CT_SRC_IP6
 
 LOOKUP_INVERTED: Final = 1  # a flag of a `lookup` expression
+LIMIT_INVERTED: Final = 1  # a flag of a `limit` expression
 INTERFACE_NAME_SIZE: Final = 16
 
 # The operations of a `cmp` expression, by their number.
@@ -215,14 +218,14 @@ def decisions(
     return interpreter.decisions
 
 
-def later_denial(ruleset: Ruleset, table: Table, chain: str, handle: int, packet: Packet) -> str:
-    """Return the name of a rule that denies some clients after they have passed this one, or ""."""
-    later = list(dropwhile(lambda rule: rule.handle != handle, ruleset.rules(table, chain)))[1:]
+def later_choice(ruleset: Ruleset, table: Table, chain: str, handle: int, packet: Packet) -> str:
+    """Return the name of a rule that chooses among the clients after they have passed this one, or ""."""
+    rules = list(dropwhile(lambda rule: rule.handle != handle, ruleset.rules(table, chain)))
     interpreter = _Interpreter(Simulation(ruleset), table, packet, explores_all=True)
-    interpreter.run_rules(chain, later)
+    interpreter.run_rules(chain, rules[1:])
     for name, of_chain in interpreter.decisions.items():
         for decision in of_chain:
-            if (decision.tests_client or decision.has_limit) and decision.may_deny and not decision.may_admit:
+            if decision.tests_client or decision.has_limit:
                 return rule_name(table, name, decision.handle)
     return ""
 
@@ -388,18 +391,7 @@ class _Interpreter:
                 return outcomes
             may_come_back = verdict.code == JUMP and outcomes.may_return
             if self._explores_all:
-                may_skip_rest = outcomes.may_return and not may_come_back
-                decision = Decision(
-                    rule.handle,
-                    verdict,
-                    is_final=is_certain and not may_come_back,
-                    may_deny=bool(outcomes.rule) or may_skip_rest,
-                    may_admit=outcomes.may_accept or may_skip_rest,
-                    tests_client=any(_reads_client(*each, self._packet) for each in rule.expressions),
-                    tests_interface=any(_reads_interface(*each, self._packet) for each in rule.expressions),
-                    has_limit=any(_is_limit(*each) for each in rule.expressions),
-                )
-                self.decisions[name].append(decision)
+                self.decisions[name].append(self._decision(rule, verdict, outcomes))
             may_accept |= outcomes.may_accept
             dropping_rule = outcomes.rule or dropping_rule
             if may_come_back:
@@ -408,6 +400,23 @@ class _Interpreter:
             if is_certain:  # the packet cannot reach the later rules
                 return _Outcomes(may_accept, may_return, dropping_rule)
         return _Outcomes(may_accept, may_return=True, rule=dropping_rule)
+
+    def _decision(self, rule: Rule, verdict: Verdict, outcomes: _Outcomes) -> Decision:
+        if verdict.code == DROP:  # `limit rate 5/second reject` limits the errors, and not the clients
+            rule = Rule(rule.handle, [each for each in rule.expressions if not _is_within_rate(*each)])
+        _, is_certain = self._run_rule(rule)
+        may_come_back = verdict.code == JUMP and outcomes.may_return
+        may_skip_rest = outcomes.may_return and not may_come_back
+        return Decision(
+            rule.handle,
+            verdict,
+            is_final=is_certain and not may_come_back,
+            may_deny=bool(outcomes.rule) or may_skip_rest,
+            may_admit=outcomes.may_accept or may_skip_rest,
+            tests_client=any(_reads_client(*each, self._packet) for each in rule.expressions),
+            tests_interface=any(_reads_interface(*each, self._packet) for each in rule.expressions),
+            has_limit=any(_test_name(*each) in LIMITS for each in rule.expressions),
+        )
 
     def _follow_verdict(self, verdict: Verdict, chain: str, rule: Rule) -> _Outcomes:
         """Return what can become of the packet if this rule of `chain` gives its verdict."""
@@ -581,13 +590,21 @@ def _reads_client(name: str, fields: Fields, packet: Packet) -> bool:
     return False
 
 
-def _is_limit(name: str, fields: Fields) -> bool:
-    return (nft.text_of(fields["name"]) if name == "match" else name) in LIMITS
+def _test_name(name: str, fields: Fields) -> str:
+    """Return the name of an expression, or that of the iptables match which it wraps."""
+    return nft.text_of(fields["name"]) if name == "match" else name
+
+
+def _is_within_rate(name: str, fields: Fields) -> bool:
+    """Return whether an expression matches the packets up to a rate, and not those over it."""
+    return _test_name(name, fields) == "limit" and not nft.number_in(fields, "flags") & LIMIT_INVERTED
 
 
 def _reads_interface(name: str, fields: Fields, packet: Packet) -> bool:
     """Return whether an expression reads the interface on which a request comes, or an answer leaves."""
-    keys = (META_OIF, META_OIFNAME) if packet.source else (META_IIF, META_IIFNAME)
+    keys = (
+        (META_OIF, META_OIFNAME, META_OIFGROUP) if packet.source else (META_IIF, META_IIFNAME, META_IIFGROUP)
+    )
     return name == "meta" and nft.number_in(fields, "key") in keys
 
 

@@ -16,7 +16,7 @@ from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions, later_denial
+from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions, later_choice
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
 from keepalive_py.kernel.codecs.nft_trace import Event
 from keepalive_py.kernel.codecs.nftables import ACCEPT, GOTO, JUMP, RETURN
@@ -141,7 +141,8 @@ def accepting_remedy(
     place = _place_to_accept(by_chain, way)
     for_all = _command(ruleset, table, place, match)
     skipped = _chain_with_deny_list(by_chain, way[way.index(place) + 1 :])
-    later = next(filter(None, (later_denial(ruleset, table, *each, packet) for each in way)), "")
+    choices = (later_choice(ruleset, table, *each, packet) for each in _passable_places(by_chain, way))
+    later = next(filter(None, choices), "")
     if client is not None:
         is_denied = _is_chosen(by_chain, way)
         on_any_interface = decisions(ruleset, table, chains, replace(packet, incoming=None))
@@ -152,7 +153,7 @@ def accepting_remedy(
                 return remedy
             return f"{remedy}; or, if the service is public, run `{for_all}`"
     if later:
-        return f"exempt the service from this drop without accepting it, because {later} denies some clients"
+        return f"exempt the service from this drop without accepting it, because {later} chooses clients"
     if skipped:
         return (
             f"accept the service in the chain {skipped}, behind its rules that deny clients; "
@@ -161,13 +162,25 @@ def accepting_remedy(
     return for_all
 
 
-def _is_chosen(by_chain: Decisions, way: Sequence[Place]) -> bool:
-    """Return whether one of the rules that lead to the drop tests the client's address, or is a limit."""
-    return any(
-        (decision.tests_client or decision.has_limit) and decision.handle == place.handle
+def _passable_places(by_chain: Decisions, way: Sequence[Place]) -> list[Place]:
+    """Return the places of a way whose next rule the packet would meet if it were not dropped."""
+    return [
+        place
         for place in way
         for decision in by_chain[place.chain]
-    )
+        if decision.handle == place.handle and decision.verdict.code not in (GOTO, RETURN)
+    ]
+
+
+def _is_chosen(by_chain: Decisions, way: Sequence[Place]) -> bool:
+    """Return whether a rule that leads to the drop tests the client's address, or a limit causes it."""
+    for place in way:
+        for decision in by_chain[place.chain]:
+            if decision.handle == place.handle and (decision.tests_client or decision.has_limit):
+                return True
+            if decision.has_limit and decision.may_admit:
+                return True
+    return False
 
 
 def _admits_others(by_chain: Decisions) -> bool:

@@ -288,6 +288,9 @@ for name, rules in {
     "iptables -A FORWARD -j RETURN",
     "a shared chain that drops": "iptables -N LOGDROP; iptables -A LOGDROP -j DROP; "
     f"iptables -A FORWARD -s {DENIED} -j LOGDROP; iptables -A FORWARD -j LOGDROP",
+    "a reject with a limit": firewall("forward", f"policy drop; {DENYING}; limit rate 500/second reject"),
+    "a deny list in another zone": ZONES.format(f"{DENYING}; drop", "ip saddr 10.9.0.0/16 drop")
+    + firewall("forward", "meta l4proto tcp goto zone; goto other"),
     "a shared chain behind a zone": ZONES.format(
         f"ip saddr {DENIED} jump other; jump other", "limit rate 1/hour drop; drop"
     )
@@ -313,6 +316,12 @@ for name, rules in {
         "forward", "policy drop; ct state established accept; iifname lo accept"
     ),
     "a limit": firewall("prerouting", f"ip daddr {V} limit rate over 1 bytes/second drop"),
+    "a limit of iptables": "iptables -N SYN; iptables -A FORWARD -p tcp --syn -j SYN; "
+    "iptables -A SYN -m limit --limit 1/hour --limit-burst 1 -m mark --mark 7 -j RETURN; "
+    "iptables -A SYN -j DROP",
+    "a group of interfaces": firewall("prerouting", f"iifgroup 0 ip daddr {V} drop"),
+    "an allow list behind the drop": ZONES.format("drop", "ip saddr 10.9.0.0/16 accept")
+    + firewall("forward", "policy drop; jump zone; jump other"),
     "a deny list behind the drop": ZONES.format(f"ip daddr {V} drop", DENYING)
     + firewall("prerouting", "jump zone; jump other"),
 }.items():
