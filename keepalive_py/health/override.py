@@ -51,6 +51,7 @@ class Action(enum.Enum):
 
 # A UDP flow lasts as long as its client sends, so a drain has to end it. Pending replies get this much time.
 UDP_GRACE: Final = 2.0  # seconds
+MAX_LEAD: Final = 1.0  # seconds; a time that is further ahead comes from a wrong clock
 MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot format
 
 
@@ -301,10 +302,10 @@ class Overrides:
         """Return a unique `created_at` for a new override.
 
         The order of these times decides which override prevails, so two overrides must not share a
-        millisecond.
+        millisecond. After a burst the latest ones are ahead of the clock, and the new one follows them.
         """
         taken = {override.created_at for override in self}
-        timestamp = round(now, 3)
+        timestamp = max([round(now, 3), *(time for time in taken if time < now + MAX_LEAD)])
         while timestamp in taken:
             timestamp = round(timestamp + 0.001, 3)
         return timestamp

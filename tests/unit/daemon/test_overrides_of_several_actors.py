@@ -14,7 +14,7 @@ from until import until
 
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.health.actors import MAX_PER_AUTHOR
-from keepalive_py.health.override import Action, Override
+from keepalive_py.health.override import Action, Override, Overrides
 from keepalive_py.node.drains import ALL, Drain, Drains
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format
@@ -180,6 +180,20 @@ async def test_a_drain_does_not_cut_the_connections_of_an_exception(start: Start
     await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
     await create(rig, "drain", server=f"{A}:80")
     assert await weight(rig) == 0
+
+
+def test_each_weight_of_a_burst_is_the_newest() -> None:
+    overrides = Overrides()
+    overrides.put(Override(action=Action.DRAIN, server=B, created_at=5000.0))  # from a wrong clock
+    for number, author in enumerate(("anna", "ci", "ci", "ben", "ci", "anna"), 1):
+        at = overrides.next_timestamp(1000.0)
+        overrides.put(
+            Override(
+                action=Action.WEIGHT, server=A, weight=number, by=author, reason=str(number), created_at=at
+            )
+        )
+        assert overrides.by_key["", A].weight == number
+        assert at < 1001.0
 
 
 async def test_a_weight_replaces_its_authors_earlier_one_unless_it_keeps_others(start: Start) -> None:
