@@ -56,7 +56,8 @@ def test_the_command_for_a_full_conntrack_table_makes_room(tmp_path, request):
         _, command = commands_of(problem["remedy"], choice=1)
         subprocess.run(command, shell=True, check=True)  # "on the host"
         assert all(visit.ask() for _ in range(4))
-        equal(lambda: visit.remaining(STATUS), [], within=3 * TIMEOUT, what="the problems")
+        # Each look sends a client, so frequent ones would fill the small table again.
+        eventually(lambda: not visit.remaining(STATUS), within=3 * TIMEOUT, what=farm.daemon.tail, every=2)
 
 
 def test_checks_from_an_address_of_vrrp_are_named_and_a_host_prefix_ends_that(tmp_path):
