@@ -84,6 +84,8 @@ def _exclusive_addresses(config: Config) -> dict[Address, None]:
     node uses its local addresses at a time. That is any address of VRRP, to which the clients may be routed,
     or the address of a service with `ha_suspend`, which another program moves.
     """
+    if not config.vrrp_instances and not any(vs.ha_suspend for vs in config.virtual_servers):
+        return _local_addresses(config)
     of_vrrp = {line.address for instance in config.vrrp_instances.values() for line in instance.all_addresses}
     blocks = [
         block for block in config.extensions.get("bgp_announcer", ()) if isinstance(block, BgpAnnouncer)
