@@ -132,3 +132,12 @@ def test_a_check_that_passes_refutes_the_warning_about_its_source(tmp_path, name
         farm.daemon.config.write_text(farm.daemon.config.read_text().replace("weight 1", "weight 0"))
         farm.daemon.reload_and_wait()
         assert not is_reported(DOCTOR)
+
+
+def test_the_only_real_server_refutes_the_warning_although_it_is_the_sorry_server(tmp_path):
+    usual = WORKING_SOURCES["servers that redirect"]
+    with_one_server = usual.config.partition("real_server 10.2.0.12")[0]
+    case = replace(usual, config=f"{with_one_server}sorry_server 10.2.0.11 80\n}}\n")
+    with faulty_site(tmp_path, case, "ipvs") as farm:
+        assert farm.daemon.status()["servers"]["alive"] == 1
+        assert case.kind not in {row["kind"] for row in rows_of(farm.doctor())}
