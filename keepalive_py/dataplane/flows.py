@@ -210,15 +210,25 @@ def _look_up(attempts: Iterable[Attempt]) -> Iterator[memoryview]:
 
 def delete(flows: Iterable[conntrack.Flow]) -> None:
     """Delete these entries of conntrack."""
+    _delete((flow.protocol, flow.client, flow.client_port, flow.virtual, flow.virtual_port) for flow in flows)
+
+
+def delete_unless_moved(flows: Iterable[conntrack.Flow]) -> None:
+    """Delete these entries, but spare a client that has got another server since they were read.
+
+    The entry of an unanswered SYN can expire at any moment, and the repeated SYN then creates another with
+    the same client and virtual address. So the entries are named by the direction of the server's answers.
+    """
+    _delete((flow.protocol, flow.server, flow.server_port, flow.local, flow.local_port) for flow in flows)
+
+
+def _delete(five_tuples: Iterable[tuple[int, bytes, int, bytes, int]]) -> None:
+    """Delete the entries that have these protocols, sources and destinations in either direction."""
     # One call of the encoder takes tuples of only one address size and protocol.
     groups: dict[tuple[int, int], list[bytes]] = defaultdict(list)
-    for flow in flows:
-        address_size = len(flow.client)
-        # The first five fields of a flow are its protocol and the addresses and ports of its original
-        # direction.
-        groups[address_size, flow.protocol].append(
-            conntrack_changes.FIVE_TUPLES[address_size].pack(*flow[:5])
-        )
+    for five_tuple in five_tuples:
+        protocol, source = five_tuple[:2]
+        groups[len(source), protocol].append(conntrack_changes.FIVE_TUPLES[len(source)].pack(*five_tuple))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         for (address_size, _), tuples in groups.items():
             for start in range(0, len(tuples), MAX_REQUESTS):

@@ -329,7 +329,8 @@ class KernelSource(Sockets):
         def move() -> tuple[list[Handshake], dict[flows.Attempt, Handshake]]:
             with self._open_table() as table:
                 handshakes = waiting_clients.read_handshakes(table, {target.mode for target in services})
-                flows.delete(waiting_clients.find_entries(handshakes, services, spared, in_ipvs=in_ipvs))
+                entries = waiting_clients.find_entries(handshakes, services, spared, in_ipvs=in_ipvs)
+                flows.delete_unless_moved(entries)
                 chosen = hurry.choose(table, handshakes, trusted) if trusted and handshakes else {}
             return [handshake for handshake in handshakes or () if handshake.target in with_plain_nat], chosen
 

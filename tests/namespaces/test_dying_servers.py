@@ -6,6 +6,7 @@ import re
 import signal
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from ipaddress import ip_address
 
 import pytest
@@ -18,6 +19,7 @@ from lab.pool_histories.__main__ import compare
 from lab.pool_histories.history import Fault, History
 from lab.topology import VIP
 
+from keepalive_py.dataplane import flows
 from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Endpoint
 from keepalive_py.wire import probes, tcp
@@ -39,6 +41,33 @@ def test_a_server_that_answers_only_the_node_is_ejected_and_tried_again(make_poo
         assert "its clients fail" in pool.ctl("why", "10.2.0.12")
     assert (pool.logged("Ejecting"), pool.logged("Readmitting")) == (2, 1)
     assert [each for each in results if each.has_failed] == []
+
+
+@pytest.mark.parametrize("method", ["NAT", "FNAT"])
+@pytest.mark.parametrize("version", [4, 6])
+def test_a_client_that_moves_while_its_old_entry_is_deleted_keeps_its_connection(make_pool, method, version):
+    pool = make_pool(method, version)
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    assert {pool.ask(), pool.ask()} == {"rs1", "rs2"}
+    pool.daemon.kill()  # the kernel alone moves the client, and the test deletes in the daemon's place
+    pool.fail(pool.hosts[1], "silent")
+    silent = {(ip_address(pool.address(pool.hosts[1])).packed, PORT)}
+
+    def served_after_deletion():
+        with ThreadPoolExecutor(1) as thread:
+            client = pool.client.call(socket.socket, socket.AF_INET if version == 4 else socket.AF_INET6)
+            client.settimeout(20)
+            connecting = thread.submit(client.connect, (VIP[version], PORT))
+            entries = []
+            while not (entries or connecting.done()):
+                entries = pool.node.call(flows.find_unanswered, silent, ())
+            connecting.result()
+        with client:
+            pool.node.call(flows.delete_unless_moved, entries)
+            client.send(b"?")
+            return len(entries), client.recv(99)
+
+    assert sorted(served_after_deletion() for _ in range(2))[-1] == (1, b"rs1")
 
 
 @pytest.mark.parametrize("block", ["toa {\ninsert {\n}\n}\n", "flowtable {\n}\n"])
