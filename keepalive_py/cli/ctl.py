@@ -311,7 +311,7 @@ def argument_parser(word: str = "", second: str = "") -> argparse.ArgumentParser
     parser = Parser(
         prog="keepalive-ctl",
         description="Inspect and control keepalive-py on an LVS node, and work with its configuration.",
-        epilog="`keepalive-ctl COMMAND --help` shows options and examples."
+        epilog="`keepalive-ctl COMMAND --help` shows options and examples; docs/commands.md has all rules."
         + ("" if IS_LINUX else " The commands for a node need Linux."),
         formatter_class=TaskFormatter,
     )

@@ -403,6 +403,7 @@ def usage(program: str = "keepalive-py") -> str:
     lines += [describe(flag) for flag in FLAGS if not flag.hidden]
     lines += ["", "Options that keepalived does not have:"]
     lines += [describe(flag) for flag in OWN_FLAGS]
+    lines += ["", "docs/commands.md has the longer rules, and the exit statuses."]
     return "\n".join(lines)
 
 

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final
 
 from keepalive_py import dataclasses
-from keepalive_py.cli.commands import Command, json_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.client_address import persistence
 from keepalive_py.client_address.flavours import Wanted, wanted
@@ -89,6 +89,7 @@ def verify_arguments(parser: argparse.ArgumentParser) -> None:
         choices=(*LAYOUT_NAMES, "all"),
         help="test this layout of the TCP option (default: those of the flavour)",
     )
+    examples(parser, "keepalive-ctl toa verify -f /etc/keepalive_py/toa.conf")
 
 
 def load_arguments(parser: argparse.ArgumentParser) -> None:

@@ -19,7 +19,7 @@ from keepalive_py.announcer.render import (
     peers_of,
     render,
 )
-from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
@@ -107,6 +107,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--template", dest="routing_template", metavar="FILE", help="use this Jinja2 template"
     )
     reading_arguments(parser)
+    examples(
+        parser,
+        "keepalive-ctl render bird >/etc/bird/bird.conf",
+        "keepalive-ctl render frr --switch tor1 --node 10.0.1.6 --mate 10.0.9.1",
+    )
 
 
 def has_two_switches(block: BgpAnnouncer) -> bool:

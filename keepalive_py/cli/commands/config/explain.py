@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.commands import Command, json_argument, no_arguments, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, no_arguments, print_json
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
 from keepalive_py.cli.keyword_details import details_of
 from keepalive_py.cli.output import print_diagnostics
@@ -48,6 +48,7 @@ def explain_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--server", metavar="SERVER", help="show only this real server, such as 10.0.0.1")
     parser.add_argument("--set", action="store_true", help="leave out default values")
     json_argument(parser)
+    examples(parser, "keepalive-ctl config explain 192.0.2.10:80")
 
 
 def explain(args: argparse.Namespace) -> int:
@@ -174,6 +175,7 @@ def export(args: argparse.Namespace) -> int:
 
 def keyword_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("keyword", metavar="KEYWORD", help="keyword of the configuration, such as lb_algo")
+    examples(parser, "keepalive-ctl config keyword delay_loop")
 
 
 def keyword(args: argparse.Namespace) -> int:

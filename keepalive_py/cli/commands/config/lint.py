@@ -80,6 +80,7 @@ def import_arguments(parser: argparse.ArgumentParser) -> None:
         help="add this check to every real server, such as TCP_CHECK",
     )
     namespace_argument(parser)
+    examples(parser, "keepalive-ctl config import >keepalived.conf")
 
 
 def run_import(args: argparse.Namespace) -> int:

@@ -6,7 +6,7 @@ import argparse
 import os
 import sys
 
-from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.commands.config.check import checkout_argument
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
 from keepalive_py.cli.output import print_diagnostics, write_document
@@ -33,6 +33,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--check", action="store_true", help="also check the text as a configuration")
     checkout_argument(parser)
     parser.add_argument("--list", action="store_true", help="list the templates of keepalive-py")
+    examples(
+        parser,
+        "keepalive-ctl config render --list",
+        "keepalive-ctl config render -t lb.conf.j2 -v values.yaml --node lb1",
+    )
 
 
 def run(args: argparse.Namespace) -> int:

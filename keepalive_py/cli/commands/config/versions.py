@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
-from keepalive_py.cli.commands import Command, json_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.output import write_document
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.reasons import NOT_IN_EFFECT
@@ -272,6 +272,7 @@ def write_files(texts: dict[str, str], directory: str) -> int:
 def rollback_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("generation", metavar="N", type=int, help="number that `config history` shows")
     common_arguments(parser)
+    examples(parser, "keepalive-ctl config rollback 7")
 
 
 def rollback(client: Client, args: argparse.Namespace) -> int:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from keepalive_py.cli.client import Client, asking, control_argument
-from keepalive_py.cli.commands import Command, json_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.daemon.describe import (
     check_result,
     idle_reason,
@@ -36,6 +36,7 @@ def arguments(parser: argparse.ArgumentParser, help: str = SERVER_HELP) -> None:
 
 def why_arguments(parser: argparse.ArgumentParser) -> None:
     arguments(parser, f"{SERVER_HELP}; or a service, for all its servers")
+    examples(parser, "keepalive-ctl why 10.0.0.5", "keepalive-ctl why 10.0.0.5:443 --service 192.0.2.10:443")
 
 
 def run(client: Client, args: argparse.Namespace) -> int:

@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from keepalive_py.cli.client import Client, asking, control_argument
-from keepalive_py.cli.commands import Command, json_argument, print_json, repeat, watch_argument
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.terminal import MESSAGE_WIDTH, Cell, Colorizer, format_duration, table, wrap_message
 from keepalive_py.problem import Problem
 
@@ -247,6 +247,7 @@ def may_stop(client: Client, _: argparse.Namespace) -> int:
 def forget_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("node", metavar="NODE", help="name of a node that `cluster status` shows as missing")
     control_argument(parser)
+    examples(parser, "keepalive-ctl cluster forget node3")
 
 
 def forget(client: Client, args: argparse.Namespace) -> int:

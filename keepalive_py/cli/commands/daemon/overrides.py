@@ -140,18 +140,24 @@ def reason_argument(parser: argparse.ArgumentParser) -> None:
 def undrain_arguments(parser: argparse.ArgumentParser) -> None:
     target_arguments(parser)
     reason_argument(parser)
+    examples(
+        parser,
+        "keepalive-ctl undrain 10.0.0.5 --reason 'new kernel'",
+        "keepalive-ctl undrain --node --reason 'new memory'",
+    )
     parser.epilog = (
+        f"{parser.epilog}\n\n"
         "Without --reason, the command ends one drain, or else another override. It prefers your own,\n"
         "then one without a reason, then the one that expires first, and then the newest.\n\n"
         f"exit status {EXIT_STILL_DRAINED}: another drain keeps the target out. Do not retry, which\n"
         "could end that drain. For a real server with --reason, the other drain is only named."
     )
-    parser.formatter_class = argparse.RawDescriptionHelpFormatter
 
 
 def enable_arguments(parser: argparse.ArgumentParser) -> None:
     server_arguments(parser)
     reason_argument(parser)
+    examples(parser, "keepalive-ctl enable 10.0.0.5:443 --service 192.0.2.10:443 --reason broken")
 
 
 def list_arguments(parser: argparse.ArgumentParser) -> None:
