@@ -85,6 +85,7 @@ nav:
       - D-Bus: dbus.md
       - Kernel resources: kernel.md
       - Measurements: measurements.md
+      - Benchmarks: bench/README.md
       - Changelog: CHANGELOG.md
   - Development:
       - Architecture: architecture.md

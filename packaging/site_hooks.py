@@ -1,6 +1,6 @@
 """Hooks of MkDocs, which make a site of pages that are written for GitHub.
 
-The site has docs/ at its root, and beside these pages the changelog and the examples.
+The site has docs/ at its root, and beside these pages the changelog, the benchmarks and the examples.
 """
 
 import posixpath
@@ -18,8 +18,9 @@ NUMBERED_ITEM: Final = re.compile(r"(?m)^\d\. .*\n(?:(?:   .*)?\n)+")
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Add the changelog, the examples, and a page for each of their directories."""
-    files.append(File.generated(config, "CHANGELOG.md", abs_src_path=str(ROOT / "CHANGELOG.md")))
+    """Add the changelog, the benchmarks, the examples, and a page for each of their directories."""
+    for page in ("CHANGELOG.md", "bench/README.md"):
+        files.append(File.generated(config, page, abs_src_path=str(ROOT / page)))
     for directory in filter(Path.is_dir, (ROOT / "examples").glob("*")):
         name, readme = directory.relative_to(ROOT).as_posix(), directory / "README.md"
         text = readme.read_text(encoding="utf-8") if readme.exists() else f"# {name}\n"

@@ -218,6 +218,8 @@ def delete_unless_moved(flows: Iterable[conntrack.Flow]) -> None:
 
     The entry of an unanswered SYN can expire at any moment, and the repeated SYN then creates another with
     the same client and virtual address. So the entries are named by the direction of the server's answers.
+    With FULLNAT, another client of the same server may have got the expired entry's port meanwhile. That is
+    far rarer, and that client waits for a failing server too.
     """
     _delete((flow.protocol, flow.server, flow.server_port, flow.local, flow.local_port) for flow in flows)
 
