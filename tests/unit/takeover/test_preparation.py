@@ -236,7 +236,7 @@ def test_a_takeover_keeps_the_effect_of_omega(host, line, extra, keeps_table, to
     ("command", "is_warned"),
     [
         ("ip addr add 192.0.2.10/32 dev lo", True),
-        ("/bin/true; /sbin/ip -6 a a 2001:db8::1 dev lo;", True),
+        ("/bin/true; {directory}/ip -6 a a 2001:db8::1 dev lo;", True),
         ("ip route add 192.0.2.0/24 dev lo", True),
         ("ip address replace 192.0.2.10/32 dev lo", False),
     ],
@@ -244,6 +244,7 @@ def test_a_takeover_keeps_the_effect_of_omega(host, line, extra, keeps_table, to
 def test_a_script_that_fails_when_it_runs_again_is_named(host, tmp_path, command, is_warned):
     (tmp_path / "ip").touch(0o755)  # a script whose program the host lacks is left out
     host.variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    command = command.format(directory=tmp_path)
     scripts = f'{{\nquorum_up "{command}"\nquorum_down "ip route add blackhole 192.0.2.10"\n'
     lines = list(host.prepare(SERVICE.replace("{", scripts, 1)).differences())
     assert "scripts: those for a start and for the present state run once more" in lines
