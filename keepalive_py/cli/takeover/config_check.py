@@ -31,6 +31,8 @@ LACKS_SCRIPT_SECURITY: Final = 6  # only the worst problem sets the status, so t
 
 # The codes of our diagnostics for lines without effect.
 IGNORED_LINES: Final = ("unknown-keyword", "unknown-block", "not-implemented")
+# keepalived's complaint about a file that both programs skip. For a link to /dev/null we have no diagnostic.
+SKIPPED_FILE: Final = re.compile(r"(?m)^.* is not a regular non-executable file - skipping$")
 
 
 def check_config(new: Program, arguments: Sequence[str], options: Options, *, is_forced: bool) -> Config:
@@ -83,7 +85,7 @@ def _run_test_of_keepalived(arguments: Sequence[str], diagnostics: Iterable[Diag
         return
     # keepalived may ignore some lines. That is harmless if keepalive-py ignores all of them too.
     is_usable = result.returncode in (IGNORES_LINES, LACKS_SCRIPT_SECURITY)
-    if is_usable and _lines_named_in(result.stderr) <= _wrong_lines(diagnostics):
+    if is_usable and _lines_named_in(SKIPPED_FILE.sub("", result.stderr)) <= _wrong_lines(diagnostics):
         return
     errors = result.stderr.strip()
     raise KeepaliveError(f"keepalived has errors in its configuration; {FORCE_HINT}:\n{errors}")

@@ -181,6 +181,16 @@ def test_keepalived_may_ignore_only_lines_that_we_ignore_too(
     assert "no_such_keyword" in capsys.readouterr().out
 
 
+def test_a_file_that_is_switched_off_does_not_prevent_the_rollback(host, commands, tmp_path):
+    (tmp_path / "off.conf").symlink_to("/dev/null")
+    skipped = "(Line 1) Configuration file 'off.conf' is not a regular non-executable file - skipping\n"
+    commands.replies["--config-test"] = (6, "", skipped)
+    assert host.prepare("include off.conf\n" + SERVICE, is_back=True).baseline is None
+    commands.replies["--config-test"] = (6, "", skipped + "(Line 3) Unknown keyword\n")
+    with pytest.raises(KeepaliveError, match="keepalived has errors"):
+        host.prepare("include off.conf\n" + SERVICE, is_back=True)
+
+
 def test_the_rollback_under_systemd_uses_the_options_of_keepalived(host, commands, capsys):
     commands.replies[f"is-enabled {KEEPALIVE_PY.unit}"] = (0, "enabled\n", "")
     text = SERVICE.replace("10.0.0.1 80 {", "10.0.0.1 80 {\nTCP_CHECK {\nalpha\n}")
