@@ -84,8 +84,10 @@ def with_script(weight: int) -> Configuration:
 
 def fast(priority: int) -> str:
     """Keepalived has the real-time priority of ours: a busy machine delays its adverts by more than 0.3 s
-    otherwise, and the other node takes over."""
-    return "global_defs {\n vrrp_rt_priority 10\n}\n" + instance("version 3\nadvert_int 0.1")(priority)
+    otherwise, and the other node takes over. With that priority and the default limit, the kernel kills
+    keepalived's VRRP process when it runs for 10 ms without a pause, and its successor starts as a backup."""
+    real_time = "global_defs {\n vrrp_rt_priority 10\n vrrp_rlimit_rttime 10000000\n}\n"
+    return real_time + instance("version 3\nadvert_int 0.1")(priority)
 
 
 def owner(priority: int) -> str:
