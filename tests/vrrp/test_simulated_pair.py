@@ -86,6 +86,8 @@ ALL = {
 }
 QUICK = ("unicast", "link of a VMAC", "script with weight", "reload", "split", "drain", "process")
 NAMES = list(ALL) if os.environ.get("KEEPALIVE_ALL_PAIRS") == "1" else QUICK
+# Their takeovers keep a processor busy, and hold the kernel's lock of addresses, which all namespaces share.
+LARGE = ("100 instances", "255 instances", "100 addresses", "1000 addresses")
 
 
 class Action(NamedTuple):
@@ -299,8 +301,8 @@ def by_subject(changes):
 
 @pytest.fixture(scope="module")
 def real_runs(request, tmp_path_factory):
-    """Run the real pairs in parallel, because they mostly wait for timers. Returns a function for each
-    result."""
+    """Run the small real pairs in parallel, because they mostly wait for timers. Returns a function for each
+    result, which runs a large pair alone."""
     names = [item.callspec.params["name"] for item in request.session.items if item.module is request.module]
     with ExitStack() as stack:
         # The threads that note the times, and the daemons, inherit it: other suites must not make them late.
@@ -319,7 +321,7 @@ def real_runs(request, tmp_path_factory):
                 pool, play_real, tmp_path_factory.mktemp("pair") / "nodes", ALL[name], preload
             )
 
-        runs = {name: start(name) for name in names}
+        runs = {name: start(name) for name in names if name not in LARGE}
         for run in runs.values():  # a simulation would keep the threads that note the times waiting
             run.exception()
         yield lambda name: stalls.results(runs.pop(name, None) or start(name))[0]
