@@ -34,8 +34,15 @@ def version() -> str:
     return f"{SERIES}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(seconds)))}+{count}.g{name[:7]}"
 
 
+def write_version_file() -> None:
+    """Leave a current file alone: a daemon that runs from the checkout takes an empty one for an upgrade."""
+    text = f'__version__ = "{version()}"\n'
+    if not VERSION_FILE.exists() or VERSION_FILE.read_text() != text:
+        VERSION_FILE.write_text(text)
+
+
 if __name__ == "__main__":
     from setuptools import setup
 
-    VERSION_FILE.write_text(f'__version__ = "{version()}"\n')
+    write_version_file()
     setup(version=version())
