@@ -6,7 +6,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands import Command, examples
 from keepalive_py.ecmp.flow import Flow, NextHop
 from keepalive_py.ecmp.shares import METHODS, chooser, flows, move, shares
 from keepalive_py.errors import KeepaliveError
@@ -77,6 +77,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--flows", type=count, default=20000, metavar="N", help="number of flows to simulate (default 20000)"
     )
+    examples(parser, "keepalive-ctl ecmp --method resilient a b c d --leave b")
 
 
 def run(args: argparse.Namespace) -> int:

@@ -48,6 +48,16 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--nodes", type=int, choices=(2, 3), default=2, help="number of nodes (default 2)")
 
 
+def up_arguments(parser: argparse.ArgumentParser) -> None:
+    arguments(parser)
+    examples(parser, "keepalive-ctl lab up --nodes 3")
+
+
+def run_arguments(parser: argparse.ArgumentParser) -> None:
+    arguments(parser)
+    examples(parser, "keepalive-ctl lab run --with frr")
+
+
 def check_requirements(kind: str) -> None:
     """Raises KeepaliveError."""
     missing = lacking(kind)
@@ -165,8 +175,8 @@ def accept(args: argparse.Namespace) -> int:
 
 
 COMMANDS = (
-    Command("lab up", "build the cluster and keep it running", arguments, up),
-    Command("lab run", "run the failure scenarios and report lost connections", arguments, run),
+    Command("lab up", "build the cluster and keep it running", up_arguments, up),
+    Command("lab run", "run the failure scenarios and report lost connections", run_arguments, run),
     Command("lab down", "remove the cluster", no_arguments, down),
     Command("lab accept", "test the dataplane of this node with real connections", accept_arguments, accept),
 )

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Mapping, Sequence
 
 from keepalive_py.aliases import fields as aliases
-from keepalive_py.cli.commands import Command, json_argument, namespace_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
 from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.kernel import conntrack
 from keepalive_py.kernel.namespaces import run_in
@@ -32,6 +32,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     json_argument(parser)
     namespace_argument(parser)
+    examples(parser, "keepalive-ctl local-addresses --warn 50")
 
 
 def _percent(text: str) -> float:

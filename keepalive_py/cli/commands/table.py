@@ -7,7 +7,7 @@ import asyncio
 import sys
 from collections.abc import Iterator
 
-from keepalive_py.cli.commands import Command, json_argument, namespace_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
 from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.config.blocks.dpvs import SCHEMES, DpvsAgent
 from keepalive_py.config.model import SchedulerFlag
@@ -30,6 +30,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help="show the table of DPVS, from the dpvs-agent at URL",
     )
     parser.add_argument("--device", default="", help="with --agent: name a device of DPVS (default dpdk0)")
+    examples(parser, "keepalive-ctl table --agent http://127.0.0.1:53225")
 
 
 def agent_address(text: str) -> str:

@@ -76,9 +76,24 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--flavour", choices=FLAVOURS, help="origin of a module that is not configured")
 
 
+def unload_arguments(parser: argparse.ArgumentParser) -> None:
+    arguments(parser)
+    examples(parser, "keepalive-ctl toa unload -f /etc/keepalive_py/toa.conf")
+
+
 def showing_arguments(parser: argparse.ArgumentParser) -> None:
     arguments(parser)
     json_argument(parser)
+
+
+def status_arguments(parser: argparse.ArgumentParser) -> None:
+    showing_arguments(parser)
+    examples(parser, "keepalive-ctl toa status -f /etc/keepalive_py/toa.conf")
+
+
+def stats_arguments(parser: argparse.ArgumentParser) -> None:
+    showing_arguments(parser)
+    examples(parser, "keepalive-ctl toa stats -f /etc/keepalive_py/toa.conf")
 
 
 def verify_arguments(parser: argparse.ArgumentParser) -> None:
@@ -108,6 +123,7 @@ def load_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--reload", action="store_true", help="unload the module first, if keepalive-py loaded it"
     )
+    examples(parser, "keepalive-ctl toa load -f /etc/keepalive_py/toa.conf")
 
 
 def persist_arguments(parser: argparse.ArgumentParser) -> None:
@@ -119,6 +135,7 @@ def persist_arguments(parser: argparse.ArgumentParser) -> None:
         help="directory of modules-load.d and modprobe.d (default /etc)",
     )
     parser.add_argument("--remove", action="store_true", help="remove the files that this command wrote")
+    examples(parser, "keepalive-ctl toa persist -f /etc/keepalive_py/toa.conf")
 
 
 def _parameter(text: str) -> Parameter:
@@ -316,10 +333,10 @@ def _counter_lines(state: ModuleState) -> Iterator[str]:
 
 
 COMMANDS = (
-    Command("toa status", "show the modules, their versions and parameters", showing_arguments, status),
+    Command("toa status", "show the modules, their versions and parameters", status_arguments, status),
     Command("toa load", "load the modules", load_arguments, load),
-    Command("toa unload", "unload modules that keepalive-py loaded", arguments, unload),
+    Command("toa unload", "unload modules that keepalive-py loaded", unload_arguments, unload),
     Command("toa verify", "test the modules with a TCP handshake", verify_arguments, test),
-    Command("toa stats", "show the counters of the modules", showing_arguments, stats),
+    Command("toa stats", "show the counters of the modules", stats_arguments, stats),
     Command("toa persist", "load the modules at every boot", persist_arguments, persist),
 )

@@ -12,7 +12,7 @@ from ipaddress import ip_address, ip_network
 
 from keepalive_py.announcer.routing import feed_class
 from keepalive_py.announcer.routing.feed import RouteFeed, RouteSource, run_feed
-from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands import Command, examples
 from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.config.blocks.bgp_attributes import (
     MAX_NUMBER,
@@ -122,6 +122,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         )
     parser.add_argument("--origin", choices=ORIGINS, help="set this ORIGIN for all routes")
     parser.add_argument("--api", default="", metavar="HOST:PORT", help="API address of gobgpd")
+    examples(parser, "keepalive-ctl announcer feed gobgp --prefix 192.0.2.0/24")
 
 
 def run(args: argparse.Namespace) -> int:

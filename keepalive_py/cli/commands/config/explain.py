@@ -162,6 +162,11 @@ def print_schema(_args: argparse.Namespace) -> int:
     return 0
 
 
+def export_arguments(parser: argparse.ArgumentParser) -> None:
+    file_arguments(parser)
+    examples(parser, "keepalive-ctl config export keepalived.conf >keepalived.json")
+
+
 def export(args: argparse.Namespace) -> int:
     """Return 2 if the configuration is invalid."""
     options = options_of(args, args.file)
@@ -224,6 +229,6 @@ COMMANDS = (
     Command(
         "config schema", "print the JSON Schema of the configuration language", no_arguments, print_schema
     ),
-    Command("config export", "print a configuration as JSON, including defaults", file_arguments, export),
+    Command("config export", "print a configuration as JSON, including defaults", export_arguments, export),
     Command("config keyword", "explain a keyword of the configuration language", keyword_arguments, keyword),
 )

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.commands.config.check import checkout_argument, options_of, reading_arguments
 from keepalive_py.cli.input_files import read_input
 from keepalive_py.cli.output import print_diagnostics, write_document
@@ -43,6 +43,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     reading_arguments(parser)
     checkout_argument(parser)
+    examples(
+        parser,
+        "keepalive-ctl config fmt --write keepalived.conf",
+        "keepalive-ctl config fmt --flat keepalived.conf",
+    )
 
 
 def run(args: argparse.Namespace) -> int:

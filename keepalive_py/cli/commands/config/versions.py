@@ -220,6 +220,7 @@ def show_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("generation", metavar="N", type=int, help="number that `config history` shows")
     saved_arguments(parser)
     parser.add_argument("--to", metavar="DIR", help="write the files below DIR, under their full paths")
+    examples(parser, "keepalive-ctl config show 7", "keepalive-ctl config show 7 --to generation-7")
 
 
 def show(client: Client, args: argparse.Namespace) -> int:

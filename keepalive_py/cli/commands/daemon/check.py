@@ -34,6 +34,11 @@ def arguments(parser: argparse.ArgumentParser, help: str = SERVER_HELP) -> None:
     json_argument(parser)
 
 
+def run_arguments(parser: argparse.ArgumentParser) -> None:
+    arguments(parser)
+    examples(parser, "keepalive-ctl checks run 10.0.0.5")
+
+
 def why_arguments(parser: argparse.ArgumentParser) -> None:
     arguments(parser, f"{SERVER_HELP}; or a service, for all its servers")
     examples(parser, "keepalive-ctl why 10.0.0.5", "keepalive-ctl why 10.0.0.5:443 --service 192.0.2.10:443")
@@ -134,7 +139,7 @@ def check_lines(check: Row, paint: Colorizer) -> Iterator[str]:
 
 
 COMMANDS = (
-    Command("checks run", "run the checks of a real server now", arguments, asking(run)),
+    Command("checks run", "run the checks of a real server now", run_arguments, asking(run)),
     Command(
         "why", "explain the state of a real server: its checks and latest events", why_arguments, asking(why)
     ),

@@ -53,6 +53,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="exit with status 1 if a node is missing, has a problem, or does not run the shared version",
     )
+    examples(parser, "keepalive-ctl cluster status --check")
 
 
 def run(client: Client, args: argparse.Namespace) -> int:

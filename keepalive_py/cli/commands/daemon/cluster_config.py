@@ -309,6 +309,16 @@ def version_arguments(parser: argparse.ArgumentParser) -> None:
     control_argument(parser)
 
 
+def get_arguments(parser: argparse.ArgumentParser) -> None:
+    version_arguments(parser)
+    examples(parser, "keepalive-ctl cluster config get 7 >version-7.conf")
+
+
+def diff_arguments(parser: argparse.ArgumentParser) -> None:
+    version_arguments(parser)
+    examples(parser, "keepalive-ctl cluster config diff 7")
+
+
 def get(client: Client, args: argparse.Namespace) -> int:
     write_document(text_of(client, args.version))
     return 0
@@ -387,9 +397,9 @@ COMMANDS = (
         asking(put),
     ),
     Command("cluster config undo", "stop the rollout, or revert the last one", undo_arguments, asking(undo)),
-    Command("cluster config get", "print a version of the shared file", version_arguments, asking(get)),
+    Command("cluster config get", "print a version of the shared file", get_arguments, asking(get)),
     Command(
-        "cluster config diff", "compare the file of this node with a version", version_arguments, asking(diff)
+        "cluster config diff", "compare the file of this node with a version", diff_arguments, asking(diff)
     ),
     Command(
         "cluster config history", "list the versions of the shared file", history_arguments, asking(history)

@@ -7,7 +7,7 @@ import asyncio
 import os
 
 from keepalive_py.cli.client import Client, asking, control_argument
-from keepalive_py.cli.commands import Command
+from keepalive_py.cli.commands import Command, examples
 from keepalive_py.errors import KeepaliveError
 
 HOST = "127.0.0.1"
@@ -22,6 +22,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="PORT",
         help="listen on this port of loopback (default: a free one)",
     )
+    examples(parser, "keepalive-ctl dashboard --port 8080")
 
 
 def run(client: Client, args: argparse.Namespace) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from keepalive_py.cli.client import Client, asking, control_argument
-from keepalive_py.cli.commands import Command, json_argument, print_json, repeat, watch_argument
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.commands.daemon.describe import (
     check_result,
     server_state,
@@ -52,6 +52,7 @@ def service_arguments(parser: argparse.ArgumentParser) -> None:
     )
     rates_argument(parser)
     common_arguments(parser)
+    examples(parser, "keepalive-ctl services 192.0.2.10:443 --rates")
 
 
 def rates_argument(parser: argparse.ArgumentParser) -> None:
@@ -70,9 +71,19 @@ def server_arguments(parser: argparse.ArgumentParser) -> None:
     common_arguments(parser)
 
 
+def check_list_arguments(parser: argparse.ArgumentParser) -> None:
+    server_arguments(parser)
+    examples(parser, "keepalive-ctl checks 10.0.0.5")
+
+
 def server_list_arguments(parser: argparse.ArgumentParser) -> None:
     rates_argument(parser)
     server_arguments(parser)
+    examples(
+        parser,
+        "keepalive-ctl servers --state down",
+        "keepalive-ctl servers --service 192.0.2.10:443 --rates --watch",
+    )
 
 
 def service_option(parser: argparse.ArgumentParser) -> None:
@@ -223,7 +234,7 @@ COMMANDS = (
     Command(
         "checks",
         "list health checks and their last results; `checks run` runs them now, `checks try` from a file",
-        server_arguments,
+        check_list_arguments,
         asking(listing("checks", CHECK_HEADS, check_cells)),
     ),
 )

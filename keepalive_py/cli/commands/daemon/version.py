@@ -8,7 +8,7 @@ from typing import Final
 
 from keepalive_py import __version__
 from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
-from keepalive_py.cli.commands import Command, json_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.daemon.overrides import duration
 
 POLL_INTERVAL: Final = 0.5  # s
@@ -27,6 +27,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="wait up to TIME until the daemon runs the installed version (exit status 1: it does not)",
     )
+    examples(parser, "keepalive-ctl version --wait 1m")
 
 
 def running_version(client: Client) -> tuple[str | None, NotAnswered | None]:
