@@ -269,15 +269,24 @@ def stats(args: argparse.Namespace) -> int:
 
 
 def persist(args: argparse.Namespace) -> int:
+    """Return 1 if a module is the eBPF program, which modprobe cannot load."""
+    modules = [] if args.remove else modules_of(args)
+    programs = [module for module in modules if module.is_program]
+    kernel_modules = [module for module in modules if not module.is_program]
     # Without modules the files have no content, and `write` removes such files.
-    content = persistence.files([] if args.remove else modules_of(args))
+    content = persistence.files(kernel_modules)
     for line in persistence.write(content, Path(args.etc)) or ["nothing to change"]:
         print(line)
     if args.remove:
         print_error("A loaded module stays until the next boot, or until `keepalive-ctl toa unload`.")
-    else:
+    elif kernel_modules:
         print_error("This loads no module before the next boot; `keepalive-ctl toa load` does.")
-    return EXIT_OK
+    for module in programs:
+        print_error(
+            f"module {module.name}: only the agent can load `source program` at boot; "
+            "run `systemctl enable keepalive-py-realserver`"
+        )
+    return EXIT_FAILED if programs else EXIT_OK
 
 
 # Output.
@@ -338,5 +347,5 @@ COMMANDS = (
     Command("toa unload", "unload modules that keepalive-py loaded", unload_arguments, unload),
     Command("toa verify", "test the modules with a TCP handshake", verify_arguments, test),
     Command("toa stats", "show the counters of the modules", stats_arguments, stats),
-    Command("toa persist", "load the modules at every boot", persist_arguments, persist),
+    Command("toa persist", "load the kernel modules at every boot", persist_arguments, persist),
 )

@@ -219,8 +219,16 @@ def open_generations(directory: str) -> Generations:
 def show_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("generation", metavar="N", type=int, help="number that `config history` shows")
     saved_arguments(parser)
-    parser.add_argument("--to", metavar="DIR", help="write the files below DIR, under their full paths")
-    examples(parser, "keepalive-ctl config show 7", "keepalive-ctl config show 7 --to generation-7")
+    parser.add_argument(
+        "--to",
+        metavar="DIR",
+        help="write the files below DIR, under their full paths; secrets need --state-directory",
+    )
+    examples(
+        parser,
+        "keepalive-ctl config show 7",
+        "keepalive-ctl config show 7 --state-directory /var/lib/keepalive_py --to generation-7",
+    )
 
 
 def show(client: Client, args: argparse.Namespace) -> int:
@@ -298,6 +306,8 @@ COMMANDS = (
     Command(
         "config history", "list the saved configurations (generations)", saved_arguments, asking(history)
     ),
-    Command("config show", "print the files of a generation", show_arguments, asking(show)),
+    Command(
+        "config show", "print the files of a generation, with secrets hidden", show_arguments, asking(show)
+    ),
     Command("config rollback", "run a generation instead of the files", rollback_arguments, asking(rollback)),
 )

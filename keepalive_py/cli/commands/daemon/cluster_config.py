@@ -311,7 +311,7 @@ def version_arguments(parser: argparse.ArgumentParser) -> None:
 
 def get_arguments(parser: argparse.ArgumentParser) -> None:
     version_arguments(parser)
-    examples(parser, "keepalive-ctl cluster config get 7 >version-7.conf")
+    examples(parser, "keepalive-ctl cluster config get 7")
 
 
 def diff_arguments(parser: argparse.ArgumentParser) -> None:
@@ -397,7 +397,12 @@ COMMANDS = (
         asking(put),
     ),
     Command("cluster config undo", "stop the rollout, or revert the last one", undo_arguments, asking(undo)),
-    Command("cluster config get", "print a version of the shared file", get_arguments, asking(get)),
+    Command(
+        "cluster config get",
+        "print a version of the shared file, with secrets hidden",
+        get_arguments,
+        asking(get),
+    ),
     Command(
         "cluster config diff", "compare the file of this node with a version", diff_arguments, asking(diff)
     ),
