@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import signal
 import subprocess
@@ -30,7 +31,10 @@ def lab(*words: str) -> subprocess.CompletedProcess[str]:
 
 def strangers() -> list[str]:
     """Command lines of what belongs to a lab."""
-    lines = (path.read_bytes().replace(b"\0", b" ").decode() for path in Path("/proc").glob("[0-9]*/cmdline"))
+    lines = []
+    for process in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has ended
+            lines.append((process / "cmdline").read_bytes().replace(b"\0", b" ").decode())
     return [line for line in lines if str(command_server.HOME) in line]
 
 
