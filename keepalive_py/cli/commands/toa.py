@@ -273,10 +273,11 @@ def persist(args: argparse.Namespace) -> int:
     modules = [] if args.remove else modules_of(args)
     programs = [module for module in modules if module.is_program]
     kernel_modules = [module for module in modules if not module.is_program]
-    # Without modules the files have no content, and `write` removes such files.
-    content = persistence.files(kernel_modules)
-    for line in persistence.write(content, Path(args.etc)) or ["nothing to change"]:
-        print(line)
+    if kernel_modules or args.remove:
+        # Without modules the files have no content, and `write` removes such files.
+        content = persistence.files(kernel_modules)
+        for line in persistence.write(content, Path(args.etc)) or ["nothing to change"]:
+            print(line)
     if args.remove:
         print_error("A loaded module stays until the next boot, or until `keepalive-ctl toa unload`.")
     elif kernel_modules:
