@@ -158,7 +158,8 @@ def is_bfdd(word):
 
 
 def feed_of(parent):
-    for status in Path("/proc").glob("[0-9]*/status"):
+    for process in Path("/proc").glob("[0-9]*"):
+        status = process / "status"
         try:
             if (
                 f"PPid:\t{parent}\n" in status.read_text()

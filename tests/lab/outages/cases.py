@@ -1,5 +1,6 @@
 """How each thing is taken away, what uses it, and what shows that its feature works."""
 
+import contextlib
 import os
 import signal
 import socket
@@ -124,9 +125,10 @@ def of_input(site, thing):
         return all(each["last"] and "unknown" not in each["last"].values() for each in rows)
 
     def end_reader():
-        for entry in Path("/proc").glob("[0-9]*/fd/1"):
-            if os.path.realpath(entry) == str(ran):
-                os.kill(int(entry.parts[2]), signal.SIGKILL)
+        for pid in filter(str.isdigit, os.listdir("/proc")):
+            with contextlib.suppress(OSError):  # it has ended
+                if os.path.realpath(f"/proc/{pid}/fd/1") == str(ran):
+                    os.kill(int(pid), signal.SIGKILL)
 
     case = Case(lambda: path.rename("away"), give, ran.exists)
     if thing.keyword in RARE or thing.block == "auth_hmac":
