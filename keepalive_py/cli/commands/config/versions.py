@@ -264,12 +264,17 @@ def texts_of(client: Client, args: argparse.Namespace) -> Json | None:
 
 
 def write_files(texts: dict[str, str], directory: str) -> int:
-    """Write each file below `directory`, under its full path. Existing files are not replaced."""
+    """Write each file below `directory`, under its full path. Existing files are not replaced.
+
+    Only its owner can read a file with a secret.
+    """
+    without_secrets = redact(texts)
     for path, text in texts.items():
+        mode = 0o666 if text == without_secrets[path] else 0o600
         target = os.path.join(directory, os.path.abspath(path).lstrip("/"))
         try:
             os.makedirs(os.path.dirname(target), exist_ok=True)
-            with os.fdopen(open_for_writing(target, os.O_CREAT | os.O_EXCL, 0o666), "wb") as file:
+            with os.fdopen(open_for_writing(target, os.O_CREAT | os.O_EXCL, mode), "wb") as file:
                 file.write(encode_text(text))
         except OSError as error:
             print(f"keepalive-ctl: {target}: {error.strerror}", file=sys.stderr)
