@@ -122,7 +122,7 @@ def _explain_eperm(host: HostFacts, log: Sequence[str]) -> Reason:
     if host.disabled:
         return (
             "not permitted: kernel.modules_disabled is 1, until the next boot nothing can be loaded",
-            "load it at boot (keepalive-ctl toa persist)",
+            "load it at boot (keepalive-ctl toa persist -f FILE, with the file of the `toa` block)",
         )
     if host.lockdown:
         return _lockdown(host)

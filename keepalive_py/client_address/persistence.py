@@ -17,7 +17,7 @@ from keepalive_py.config.blocks.toa import SourceKind, ToaModule
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.text import encode_text
 
-__all__ = ["LOAD", "PARAMETERS", "files", "write"]
+__all__ = ["LOAD", "PARAMETERS", "files", "loaded_at_boot", "would_replace", "write"]
 
 LOAD: Final = "modules-load.d/keepalive_py.conf"
 PARAMETERS: Final = "modprobe.d/keepalive_py.conf"
@@ -50,6 +50,20 @@ def _parameters(module: ToaModule) -> list[str]:
     return [f"options {name} {' '.join(values)}"] if values else []
 
 
+def loaded_at_boot(etc: Path) -> set[str]:
+    """Return the names of the modules that are persisted. Raises OSError."""
+    return {line for line in _text_of(etc / LOAD).splitlines() if line and not line.startswith("#")}
+
+
+def would_replace(content: Mapping[str, str], etc: Path) -> bool:
+    """Return whether `write` would change or remove a file that exists. Raises OSError."""
+    return any(_text_of(etc / name) not in ("", text) for name, text in content.items())
+
+
+def _text_of(path: Path) -> str:
+    return path.read_text(errors="replace") if path.exists() else ""
+
+
 def write(content: Mapping[str, str], etc: Path = Path("/etc")) -> list[str]:
     """Write or remove the files, and return a line for each change. Raises OSError."""
     changes = []
@@ -59,7 +73,7 @@ def write(content: Mapping[str, str], etc: Path = Path("/etc")) -> list[str]:
             if path.exists():
                 path.unlink()
                 changes.append(f"{path} removed")
-        elif not path.exists() or path.read_text() != text:
+        elif _text_of(path) != text:
             path.parent.mkdir(parents=True, exist_ok=True)
             write_atomic(str(path), encode_text(text), mode=0o644, durable=True)
             changes.append(f"{path} written")

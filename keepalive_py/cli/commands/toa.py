@@ -47,6 +47,7 @@ from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system.state_directory import StateDirectory
 
 DEFAULT: Final = ToaModule(name="toa")
+AGENT_CONFIG: Final = "/etc/keepalive_py/toa.conf"  # the file that keepalive-py-realserver.service reads
 EXIT_OK = 0
 EXIT_FAILED = 1
 EXIT_UNTESTED = 2
@@ -134,7 +135,7 @@ def persist_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="DIR",
         help="directory of modules-load.d and modprobe.d (default /etc)",
     )
-    parser.add_argument("--remove", action="store_true", help="remove the files that this command wrote")
+    parser.add_argument("--remove", action="store_true", help="end the loading of all persisted modules")
     examples(parser, "keepalive-ctl toa persist -f /etc/keepalive_py/toa.conf")
 
 
@@ -150,7 +151,14 @@ def _parameter(text: str) -> Parameter:
 
 def modules_of(args: argparse.Namespace) -> list[ToaModule]:
     """Return the named modules, else those of the `toa` block, else a module `toa` with default settings."""
-    configured = {module.name: module for module in _configured(args)}
+    configured, mistakes = _configured(args)
+    for mistake in mistakes:
+        print_error(f"warning: {mistake}")
+    return _chosen(args, configured)
+
+
+def _chosen(args: argparse.Namespace, modules: Iterable[ToaModule]) -> list[ToaModule]:
+    configured = {module.name: module for module in modules}
     names = [name.replace("-", "_") for name in args.modules]
     if names:
         chosen = [configured.get(name) or ToaModule(name=name) for name in names]
@@ -159,14 +167,20 @@ def modules_of(args: argparse.Namespace) -> list[ToaModule]:
     return [_with_arguments(args, module) for module in chosen]
 
 
-def _configured(args: argparse.Namespace) -> tuple[ToaModule, ...]:
+def _configured(args: argparse.Namespace) -> tuple[tuple[ToaModule, ...], list[str]]:
+    """Return the modules of the `toa` block, and a message for each of its lines that has no effect."""
     if args.config == DEFAULT_CONFIG and not os.path.exists(DEFAULT_CONFIG):
-        return ()
+        return (), []
     loaded = read(options_of(args, args.config))
     if loaded.config is None:
         raise KeepaliveError(f"{args.config} is invalid; see keepalive-ctl config check")
     blocks = [block for block in loaded.config.extensions.get("toa", ()) if isinstance(block, Toa)]
-    return blocks[0].modules if blocks else ()
+    mistakes = [
+        f"{loss.subject.file}:{loss.subject.line}: {loss.summary}"
+        for loss in loaded.diagnostics
+        if loss.is_loss and loss.subject and loss.context_title.partition(" ")[0] in ("toa", "module")
+    ]
+    return blocks[0].modules if blocks else (), mistakes
 
 
 def _with_arguments(args: argparse.Namespace, module: ToaModule) -> ToaModule:
@@ -270,24 +284,49 @@ def stats(args: argparse.Namespace) -> int:
 
 def persist(args: argparse.Namespace) -> int:
     """Return 1 if a module is the eBPF program, which modprobe cannot load."""
-    modules = [] if args.remove else modules_of(args)
+    etc = Path(args.etc)
+    modules = [] if args.remove else _modules_to_persist(args)
     programs = [module for module in modules if module.is_program]
     kernel_modules = [module for module in modules if not module.is_program]
     if kernel_modules or args.remove:
+        before = persistence.loaded_at_boot(etc)
         # Without modules the files have no content, and `write` removes such files.
-        content = persistence.files(kernel_modules)
-        for line in persistence.write(content, Path(args.etc)) or ["nothing to change"]:
+        for line in persistence.write(persistence.files(kernel_modules), etc) or ["nothing to change"]:
             print(line)
+        for name in sorted(before - persistence.loaded_at_boot(etc)):
+            print(f"module {name}: no longer loaded at boot")
     if args.remove:
         print_error("A loaded module stays until the next boot, or until `keepalive-ctl toa unload`.")
     elif kernel_modules:
         print_error("This loads no module before the next boot; `keepalive-ctl toa load` does.")
     for module in programs:
-        print_error(
-            f"module {module.name}: only the agent can load `source program` at boot; "
-            "run `systemctl enable keepalive-py-realserver`"
-        )
+        _explain_program(module.name, args)
     return EXIT_FAILED if programs else EXIT_OK
+
+
+def _modules_to_persist(args: argparse.Namespace) -> list[ToaModule]:
+    """Raises KeepaliveError instead of persisting defaults that the user may not have meant."""
+    configured, mistakes = _configured(args)
+    if mistakes:
+        raise KeepaliveError(f"{mistakes[0]}; nothing was changed; see keepalive-ctl config check")
+    if not configured and not args.modules:
+        remedy = f"name the modules, or their file, such as `-f {AGENT_CONFIG}`"
+        if persistence.would_replace(persistence.files([DEFAULT]), Path(args.etc)):
+            raise KeepaliveError(f"{args.config} has no `module`, so the persisted ones stay; {remedy}")
+        print_error(f"{args.config} has no `module`, so this is for the module toa; for others, {remedy}")
+    return _chosen(args, configured)
+
+
+def _explain_program(name: str, args: argparse.Namespace) -> None:
+    remedy = "run `systemctl enable keepalive-py-realserver`"
+    if absolute_path(args.config) != AGENT_CONFIG:
+        remedy = f"on a real server, copy {args.config} to {AGENT_CONFIG} and {remedy}"
+    print_error(f"module {name}: only the agent can load `source program` at boot; {remedy}")
+    if name in persistence.loaded_at_boot(Path(args.etc)):
+        print_error(
+            f"module {name}: the kernel module of this name is still loaded at boot; "
+            "`keepalive-ctl toa persist --remove` ends that for all persisted modules"
+        )
 
 
 # Output.
@@ -348,5 +387,5 @@ COMMANDS = (
     Command("toa unload", "unload modules that keepalive-py loaded", unload_arguments, unload),
     Command("toa verify", "test the modules with a TCP handshake", verify_arguments, test),
     Command("toa stats", "show the counters of the modules", stats_arguments, stats),
-    Command("toa persist", "load the kernel modules at every boot", persist_arguments, persist),
+    Command("toa persist", "set the kernel modules to load at boot", persist_arguments, persist),
 )

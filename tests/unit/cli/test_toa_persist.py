@@ -1,12 +1,16 @@
 """`toa persist` writes only what modprobe can load at boot."""
 
+import re
+
 import pytest
 
 from keepalive_py.cli import ctl
-from keepalive_py.client_address.persistence import LOAD
+from keepalive_py.cli.commands import toa
+from keepalive_py.client_address.persistence import LOAD, PARAMETERS
 
 PROGRAM = "module toa {\nsource program\n}\n"
 KERNEL_MODULE = "module uoa {\n}\n"
+FROM_FILE = "module toa {\nsource file /opt/toa.ko\n}\n"
 
 
 @pytest.mark.parametrize(
@@ -27,3 +31,66 @@ def test_a_refusal_keeps_the_modules_that_were_persisted(tmp_path):
         config.write_text(f"toa {{\n{blocks}}}\n")
         assert ctl.main(["toa", "persist", "-f", str(config), "--etc", str(tmp_path)]) == status
     assert (tmp_path / LOAD).read_text().splitlines()[1:] == ["uoa"]
+
+
+@pytest.fixture
+def persist(tmp_path, monkeypatch):
+    """Run the command on a host without keepalived.conf; with `blocks`, on a file that has them."""
+    monkeypatch.setattr(toa, "DEFAULT_CONFIG", str(tmp_path / "keepalived.conf"))
+
+    def run(*words, blocks=None):
+        if blocks is not None:
+            (tmp_path / "toa.conf").write_text(f"toa {{\n{blocks}}}\n")
+            words = (*words, "-f", str(tmp_path / "toa.conf"))
+        return ctl.main(["toa", "persist", *words, "--etc", str(tmp_path)])
+
+    return run
+
+
+def test_the_default_module_does_not_replace_configured_ones(tmp_path, capsys, persist):
+    assert persist(blocks=FROM_FILE) == 0
+    assert persist() == 1
+    assert "-f /etc/keepalive_py/toa.conf" in capsys.readouterr().err
+    assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
+
+
+def test_the_default_module_can_be_persisted_twice(tmp_path, capsys, persist):
+    assert [persist(), persist()] == [0, 0]
+    assert "has no `module`" in capsys.readouterr().err
+    assert (tmp_path / LOAD).read_text().splitlines()[1:] == ["toa"]
+
+
+@pytest.mark.parametrize(
+    ("blocks", "line"),
+    [
+        ("module toa {\nsource file toa.ko\n}\n", 3),
+        ("module toa {\nsorce program\n}\n", 3),
+        ("modul toa {\n}\n", 2),
+    ],
+)
+def test_a_mistake_in_the_block_changes_nothing(tmp_path, capsys, persist, blocks, line):
+    assert persist(blocks=FROM_FILE) == 0
+    assert persist(blocks=blocks) == 1
+    assert f"toa.conf:{line}: " in capsys.readouterr().err
+    assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
+
+
+def test_a_mistake_in_another_block_does_not_matter(persist):
+    assert persist(blocks=KERNEL_MODULE + "}\nglobal_defs {\nrouter_idd a\n") == 0
+
+
+@pytest.mark.parametrize(("words", "dropped"), [(["uoa"], ["toa"]), (["--remove", "uoa"], ["toa", "uoa"])])
+def test_each_module_that_leaves_the_files_is_named(capsys, persist, words, dropped):
+    assert persist("toa", "uoa") == 0
+    assert persist(*words) == 0
+    assert re.findall(r"module (\w+): no longer loaded at boot", capsys.readouterr().out) == dropped
+
+
+def test_a_kernel_module_that_the_program_replaces_is_named(tmp_path, capsys, persist):
+    assert persist(blocks=PROGRAM) == 1
+    first = capsys.readouterr().err
+    assert "--remove" not in first
+    assert f"copy {tmp_path}/toa.conf to /etc/keepalive_py/toa.conf" in first
+    assert persist("toa") == 0
+    assert persist(blocks=PROGRAM) == 1
+    assert "toa persist --remove" in capsys.readouterr().err
