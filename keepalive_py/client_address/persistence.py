@@ -17,7 +17,7 @@ from keepalive_py.config.blocks.toa import SourceKind, ToaModule
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.text import encode_text
 
-__all__ = ["LOAD", "PARAMETERS", "files", "loaded_at_boot", "would_replace", "write"]
+__all__ = ["LOAD", "PARAMETERS", "files", "loaded_at_boot", "settings_at_boot", "would_replace", "write"]
 
 LOAD: Final = "modules-load.d/keepalive_py.conf"
 PARAMETERS: Final = "modprobe.d/keepalive_py.conf"
@@ -52,12 +52,21 @@ def _parameters(module: ToaModule) -> list[str]:
 
 def loaded_at_boot(etc: Path) -> set[str]:
     """Return the names of the modules that are persisted. Raises OSError."""
-    return {line for line in _text_of(etc / LOAD).splitlines() if line and not line.startswith("#")}
+    return _lines_of(etc / LOAD)
+
+
+def settings_at_boot(etc: Path) -> set[str]:
+    """Return the persisted lines for modprobe.d. Raises OSError."""
+    return _lines_of(etc / PARAMETERS)
 
 
 def would_replace(content: Mapping[str, str], etc: Path) -> bool:
     """Return whether `write` would change or remove a file that exists. Raises OSError."""
     return any(_text_of(etc / name) not in ("", text) for name, text in content.items())
+
+
+def _lines_of(path: Path) -> set[str]:
+    return {line for line in _text_of(path).splitlines() if line and not line.startswith("#")}
 
 
 def _text_of(path: Path) -> str:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
@@ -37,6 +38,7 @@ from keepalive_py.config.blocks.toa import (
     Toa,
     ToaModule,
 )
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.errors import KeepaliveError
@@ -153,7 +155,7 @@ def modules_of(args: argparse.Namespace) -> list[ToaModule]:
     """Return the named modules, else those of the `toa` block, else a module `toa` with default settings."""
     configured, mistakes = _configured(args)
     for mistake in mistakes:
-        print_error(f"warning: {mistake}")
+        print_error(f"warning: {_describe(mistake)}")
     return _chosen(args, configured)
 
 
@@ -167,20 +169,27 @@ def _chosen(args: argparse.Namespace, modules: Iterable[ToaModule]) -> list[ToaM
     return [_with_arguments(args, module) for module in chosen]
 
 
-def _configured(args: argparse.Namespace) -> tuple[tuple[ToaModule, ...], list[str]]:
-    """Return the modules of the `toa` block, and a message for each of its lines that has no effect."""
+def _configured(args: argparse.Namespace) -> tuple[tuple[ToaModule, ...], list[Diagnostic]]:
+    """Return the modules of the `toa` block, and the mistakes in the file that may concern them."""
     if args.config == DEFAULT_CONFIG and not os.path.exists(DEFAULT_CONFIG):
         return (), []
     loaded = read(options_of(args, args.config))
     if loaded.config is None:
         raise KeepaliveError(f"{args.config} is invalid; see keepalive-ctl config check")
     blocks = [block for block in loaded.config.extensions.get("toa", ()) if isinstance(block, Toa)]
-    mistakes = [
-        f"{loss.subject.file}:{loss.subject.line}: {loss.summary}"
-        for loss in loaded.diagnostics
-        if loss.is_loss and loss.subject and loss.context_title.partition(" ")[0] in ("toa", "module")
-    ]
+    mistakes = [found for found in loaded.diagnostics if found.is_loss and _may_concern_modules(found)]
     return blocks[0].modules if blocks else (), mistakes
+
+
+def _may_concern_modules(mistake: Diagnostic) -> bool:
+    """Return whether it is in the `toa` block, is a `module` outside that block, or is a failed include."""
+    block = mistake.context_title.partition(" ")[0]
+    return block in ("toa", "module") or mistake.keyword == "module" or bool(mistake.paths)
+
+
+def _describe(mistake: Diagnostic) -> str:
+    place = mistake.subject
+    return f"{place.file}:{place.line}: {mistake.summary}" if place else mistake.summary
 
 
 def _with_arguments(args: argparse.Namespace, module: ToaModule) -> ToaModule:
@@ -289,16 +298,21 @@ def persist(args: argparse.Namespace) -> int:
     programs = [module for module in modules if module.is_program]
     kernel_modules = [module for module in modules if not module.is_program]
     if kernel_modules or args.remove:
-        before = persistence.loaded_at_boot(etc)
+        names, settings = persistence.loaded_at_boot(etc), persistence.settings_at_boot(etc)
         # Without modules the files have no content, and `write` removes such files.
         for line in persistence.write(persistence.files(kernel_modules), etc) or ["nothing to change"]:
             print(line)
-        for name in sorted(before - persistence.loaded_at_boot(etc)):
+        for name in sorted(names - persistence.loaded_at_boot(etc)):
             print(f"module {name}: no longer loaded at boot")
+        for setting in sorted(settings - persistence.settings_at_boot(etc)):
+            print(f"no longer set at boot: {setting}")
+    same_modules = args.modules if args.config == DEFAULT_CONFIG else ["-f", args.config, *args.modules]
     if args.remove:
-        print_error("A loaded module stays until the next boot, or until `keepalive-ctl toa unload`.")
+        unload = shlex.join(["keepalive-ctl", "toa", "unload", *same_modules])
+        print_error(f"A loaded module stays until the next boot, or until `{unload}`.")
     elif kernel_modules:
-        print_error("This loads no module before the next boot; `keepalive-ctl toa load` does.")
+        load = shlex.join(["keepalive-ctl", "toa", "load", *same_modules])
+        print_error(f"This loads no module before the next boot; `{load}` does.")
     for module in programs:
         _explain_program(module.name, args)
     return EXIT_FAILED if programs else EXIT_OK
@@ -307,14 +321,21 @@ def persist(args: argparse.Namespace) -> int:
 def _modules_to_persist(args: argparse.Namespace) -> list[ToaModule]:
     """Raises KeepaliveError instead of persisting defaults that the user may not have meant."""
     configured, mistakes = _configured(args)
-    if mistakes:
-        raise KeepaliveError(f"{mistakes[0]}; nothing was changed; see keepalive-ctl config check")
+    modules = _chosen(args, configured)
+    titles = {f"module {module.name}" for module in modules}
+    replaces = persistence.would_replace(persistence.files(modules), Path(args.etc))
+    for mistake in mistakes:
+        loses_setting = mistake.keyword in ("source", "parameter") and mistake.context_title in titles
+        may_hide_setting = mistake.code in ("unknown-keyword", "unknown-block") or bool(mistake.paths)
+        if loses_setting or (replaces and (may_hide_setting or mistake.drops_block)):
+            raise KeepaliveError(f"{_describe(mistake)}; nothing was changed; see keepalive-ctl config check")
+        print_error(f"warning: {_describe(mistake)}")
     if not configured and not args.modules:
-        remedy = f"name the modules, or their file, such as `-f {AGENT_CONFIG}`"
-        if persistence.would_replace(persistence.files([DEFAULT]), Path(args.etc)):
+        remedy = f"name the file of the `toa` block, such as `-f {AGENT_CONFIG}`"
+        if replaces:
             raise KeepaliveError(f"{args.config} has no `module`, so the persisted ones stay; {remedy}")
         print_error(f"{args.config} has no `module`, so this is for the module toa; for others, {remedy}")
-    return _chosen(args, configured)
+    return modules
 
 
 def _explain_program(name: str, args: argparse.Namespace) -> None:

@@ -66,6 +66,8 @@ def test_the_default_module_can_be_persisted_twice(tmp_path, capsys, persist):
         ("module toa {\nsource file toa.ko\n}\n", 3),
         ("module toa {\nsorce program\n}\n", 3),
         ("modul toa {\n}\n", 2),
+        ("module toa {\ninclude missing.conf\n}\n", 3),
+        ("module uoa {\n}\n}\nmodule toa {\n}\n", 5),
     ],
 )
 def test_a_mistake_in_the_block_changes_nothing(tmp_path, capsys, persist, blocks, line):
@@ -73,6 +75,27 @@ def test_a_mistake_in_the_block_changes_nothing(tmp_path, capsys, persist, block
     assert persist(blocks=blocks) == 1
     assert f"toa.conf:{line}: " in capsys.readouterr().err
     assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
+
+
+@pytest.mark.parametrize("line", ["trust 10.0.0.0/8", "verify tao4", "flavour none"])
+def test_a_mistake_that_modprobe_never_sees_is_a_warning(tmp_path, capsys, persist, line):
+    assert persist("uoa") == 0
+    assert persist(blocks=f"module toa {{\nsource file /opt/toa.ko\n{line}\n}}\n") == 0
+    printed = capsys.readouterr().err
+    assert f"warning: {tmp_path}/toa.conf:" in printed
+    assert f"`keepalive-ctl toa load -f {tmp_path}/toa.conf`" in printed
+    assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
+
+
+def test_an_invalid_source_is_refused_on_a_new_host_too(tmp_path, persist):
+    assert persist(blocks="module toa {\nsource file toa.ko\n}\n") == 1
+    assert not (tmp_path / LOAD).exists()
+
+
+def test_a_setting_that_leaves_the_files_is_shown(capsys, persist):
+    assert persist(blocks=FROM_FILE) == 0
+    assert persist("toa") == 0
+    assert "no longer set at boot: install toa /sbin/insmod /opt/toa.ko" in capsys.readouterr().out
 
 
 def test_a_mistake_in_another_block_does_not_matter(persist):
