@@ -297,37 +297,61 @@ def persist(args: argparse.Namespace) -> int:
     modules = [] if args.remove else _modules_to_persist(args)
     programs = [module for module in modules if module.is_program]
     kernel_modules = [module for module in modules if not module.is_program]
-    if kernel_modules or args.remove:
-        names, settings = persistence.loaded_at_boot(etc), persistence.settings_at_boot(etc)
-        # Without modules the files have no content, and `write` removes such files.
-        for line in persistence.write(persistence.files(kernel_modules), etc) or ["nothing to change"]:
-            print(line)
-        for name in sorted(names - persistence.loaded_at_boot(etc)):
-            print(f"module {name}: no longer loaded at boot")
-        for setting in sorted(settings - persistence.settings_at_boot(etc)):
-            print(f"no longer set at boot: {setting}")
-    same_modules = args.modules if args.config == DEFAULT_CONFIG else ["-f", args.config, *args.modules]
     if args.remove:
-        unload = shlex.join(["keepalive-ctl", "toa", "unload", *same_modules])
+        # Without modules the files have no content, and `write` removes such files.
+        dropped = _write([], etc)
+        unload = _same_command("unload", args, args.modules or dropped)
         print_error(f"A loaded module stays until the next boot, or until `{unload}`.")
     elif kernel_modules:
-        load = shlex.join(["keepalive-ctl", "toa", "load", *same_modules])
+        _write(kernel_modules, etc)
+        load = _same_command("load", args, args.modules)
         print_error(f"This loads no module before the next boot; `{load}` does.")
     for module in programs:
         _explain_program(module.name, args)
     return EXIT_FAILED if programs else EXIT_OK
 
 
+def _write(modules: list[ToaModule], etc: Path) -> list[str]:
+    """Persist the modules and print what changes. Return the names that are no longer loaded at boot."""
+    names, settings = persistence.loaded_at_boot(etc), persistence.settings_at_boot(etc)
+    for line in persistence.write(persistence.files(modules), etc) or ["nothing to change"]:
+        print(line)
+    new_settings = persistence.settings_at_boot(etc)
+    for setting in sorted(settings - new_settings):
+        print(f"line removed: {setting}")
+    for setting in sorted(new_settings - settings):
+        print(f"line added: {setting}")
+    dropped = sorted(names - persistence.loaded_at_boot(etc))
+    for name in dropped:
+        print(f"module {name}: no longer loaded at boot")
+    return dropped
+
+
+def _same_command(verb: str, args: argparse.Namespace, names: list[str]) -> str:
+    """Return the command line of another `toa` command that reads the same configuration."""
+    words = ["keepalive-ctl", "toa", verb]
+    if args.config != DEFAULT_CONFIG:
+        words += ["-f", args.config]
+    if args.extra_file:
+        words += ["--extra-file", args.extra_file]
+    if args.config_id:
+        words += ["--config-id", args.config_id]
+    return shlex.join([*words, *names])
+
+
 def _modules_to_persist(args: argparse.Namespace) -> list[ToaModule]:
     """Raises KeepaliveError instead of persisting defaults that the user may not have meant."""
     configured, mistakes = _configured(args)
     modules = _chosen(args, configured)
-    titles = {f"module {module.name}" for module in modules}
+    names = {module.name for module in modules}
     replaces = persistence.would_replace(persistence.files(modules), Path(args.etc))
     for mistake in mistakes:
-        loses_setting = mistake.keyword in ("source", "parameter") and mistake.context_title in titles
+        block, _, name = mistake.context_title.replace("-", "_").partition(" ")
+        is_of_another_module = block == "module" and name.strip('"') not in names
+        loses_setting = block == "module" and mistake.keyword in ("source", "parameter")
         may_hide_setting = mistake.code in ("unknown-keyword", "unknown-block") or bool(mistake.paths)
-        if loses_setting or (replaces and (may_hide_setting or mistake.drops_block)):
+        does_harm = loses_setting or (replaces and (may_hide_setting or mistake.drops_block))
+        if does_harm and not is_of_another_module:
             raise KeepaliveError(f"{_describe(mistake)}; nothing was changed; see keepalive-ctl config check")
         print_error(f"warning: {_describe(mistake)}")
     if not configured and not args.modules:

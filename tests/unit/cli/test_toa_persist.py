@@ -87,15 +87,30 @@ def test_a_mistake_that_modprobe_never_sees_is_a_warning(tmp_path, capsys, persi
     assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
 
 
-def test_an_invalid_source_is_refused_on_a_new_host_too(tmp_path, persist):
-    assert persist(blocks="module toa {\nsource file toa.ko\n}\n") == 1
+@pytest.mark.parametrize("line", ["optinal", "source file uoa.ko"])
+def test_a_mistake_in_a_module_that_is_not_named_is_a_warning(tmp_path, persist, line):
+    assert persist("uoa") == 0
+    assert persist("toa", blocks=f"{FROM_FILE}module uoa {{\n{line}\n}}\n") == 0
+    assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
+
+
+def test_the_hints_are_for_the_same_modules(tmp_path, capsys, persist):
+    assert persist("--config-id", "a", blocks="@a module uoa {\n@a }\n") == 0
+    assert f"`keepalive-ctl toa load -f {tmp_path}/toa.conf --config-id a`" in capsys.readouterr().err
+    assert persist("--remove") == 0
+    assert "`keepalive-ctl toa unload uoa`" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["toa", "bce-ttm", '"toa"'])
+def test_an_invalid_source_is_refused_on_a_new_host_too(tmp_path, persist, name):
+    assert persist(blocks=f"module {name} {{\nsource file toa.ko\n}}\n") == 1
     assert not (tmp_path / LOAD).exists()
 
 
 def test_a_setting_that_leaves_the_files_is_shown(capsys, persist):
     assert persist(blocks=FROM_FILE) == 0
     assert persist("toa") == 0
-    assert "no longer set at boot: install toa /sbin/insmod /opt/toa.ko" in capsys.readouterr().out
+    assert "line removed: install toa /sbin/insmod /opt/toa.ko" in capsys.readouterr().out
 
 
 def test_a_mistake_in_another_block_does_not_matter(persist):
