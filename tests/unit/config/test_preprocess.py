@@ -5,7 +5,7 @@ Most cases were observed with keepalived 2.2.7 and 2.4.3, which agree on them.
 
 from __future__ import annotations
 
-import time
+import cProfile
 
 import pytest
 from config_lines import Reading, read_lines
@@ -30,6 +30,18 @@ def read(
         {"/e/k.conf": text, **(others or {})}, {f"/e/{k}.conf": v for k, v in problems.items()}
     )
     return read_lines("/e/k.conf", source, OPTIONS)
+
+
+# About a second of work. Unlike seconds, calls do not depend on the machine's load.
+MOST_CALLS = 3_000_000
+
+
+def read_counting_calls(
+    text: str | bytes, others: dict[str, str | bytes] | None = None
+) -> tuple[Reading, int]:
+    profile = cProfile.Profile()
+    reading = profile.runcall(read, text, others)
+    return reading, sum(function.callcount for function in profile.getstats())
 
 
 def shape(reading: Reading) -> list[str]:
@@ -753,18 +765,17 @@ def test_a_relative_main_file_starts_at_the_given_directory() -> None:
     ],
 )
 def test_a_hopeless_file_is_left_with_few_diagnostics_in_little_time(text: bytes) -> None:
-    before = time.process_time()
-    reading = read(text)
+    reading, calls = read_counting_calls(text)
 
-    assert time.process_time() - before < 2
+    assert calls < MOST_CALLS
     assert len(reading.diagnostics) < 120
 
 
 def test_a_hopeless_file_that_is_included_for_ever_is_left_as_well() -> None:
-    before = time.process_time()
-    reading = read("~SEQ(i,100000) include s\nend", {"/e/s": "$A=${A}x${A}\n" + "${A}\n" * 30})
+    included = {"/e/s": "$A=${A}x${A}\n" + "${A}\n" * 30}
+    reading, calls = read_counting_calls("~SEQ(i,100000) include s\nend", included)
 
-    assert time.process_time() - before < 2
+    assert calls < MOST_CALLS
     assert shape(reading) == []
 
 
