@@ -175,16 +175,21 @@ def _configured(args: argparse.Namespace) -> tuple[tuple[ToaModule, ...], list[D
         return (), []
     loaded = read(options_of(args, args.config))
     if loaded.config is None:
-        raise KeepaliveError(f"{args.config} is invalid; see keepalive-ctl config check")
+        raise KeepaliveError(f"{args.config} is invalid; {_see_check(args)}")
     blocks = [block for block in loaded.config.extensions.get("toa", ()) if isinstance(block, Toa)]
     mistakes = [found for found in loaded.diagnostics if found.is_loss and _may_concern_modules(found)]
     return blocks[0].modules if blocks else (), mistakes
 
 
 def _may_concern_modules(mistake: Diagnostic) -> bool:
-    """Return whether it is in the `toa` block, is a `module` outside that block, or is a failed include."""
+    """Return whether it is in the `toa` block, a misspelt `toa`, a stray `module`, or a failed include."""
     block = mistake.context_title.partition(" ")[0]
-    return block in ("toa", "module") or mistake.keyword == "module" or bool(mistake.paths)
+    is_stray_block = mistake.replacement == "toa" or mistake.keyword == "module"
+    return block in ("toa", "module") or is_stray_block or bool(mistake.paths)
+
+
+def _see_check(args: argparse.Namespace) -> str:
+    return f"see keepalive-ctl config check {shlex.quote(args.config)}"
 
 
 def _describe(mistake: Diagnostic) -> str:
@@ -352,7 +357,7 @@ def _modules_to_persist(args: argparse.Namespace) -> list[ToaModule]:
         may_hide_setting = mistake.code in ("unknown-keyword", "unknown-block") or bool(mistake.paths)
         does_harm = loses_setting or (replaces and (may_hide_setting or mistake.drops_block))
         if does_harm and not is_of_another_module:
-            raise KeepaliveError(f"{_describe(mistake)}; nothing was changed; see keepalive-ctl config check")
+            raise KeepaliveError(f"{_describe(mistake)}; nothing was changed; {_see_check(args)}")
         print_error(f"warning: {_describe(mistake)}")
     if not configured and not args.modules:
         remedy = f"name the file of the `toa` block, such as `-f {AGENT_CONFIG}`"

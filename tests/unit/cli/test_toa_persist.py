@@ -132,3 +132,14 @@ def test_a_kernel_module_that_the_program_replaces_is_named(tmp_path, capsys, pe
     assert persist("toa") == 0
     assert persist(blocks=PROGRAM) == 1
     assert "toa persist --remove" in capsys.readouterr().err
+
+
+def test_a_misspelt_block_keeps_the_settings_and_the_remedy_shows_it(tmp_path, capsys, persist):
+    assert persist(blocks=FROM_FILE) == 0
+    config = tmp_path / "toa.conf"
+    config.write_text(f"tao {{\n{FROM_FILE}}}\n")
+    assert persist("toa", "-f", str(config)) == 1
+    assert "insmod /opt/toa.ko" in (tmp_path / PARAMETERS).read_text()
+    remedy = capsys.readouterr().err.split("see keepalive-ctl ")[1]
+    assert ctl.main(remedy.split()) != 0
+    assert "toa.conf:1" in "".join(capsys.readouterr())
