@@ -370,7 +370,8 @@ def _run_step(name: str, step: Callable[[], str], node: Node, say: Callable[[str
         say(f"left out  {name:<16}{reason}")
     except (KeepaliveError, OSError) as error:
         say(f"FAILED    {name:<16}{error or type(error).__name__}")
-        if log := node.daemon.tail():
+        log = node.daemon.tail()
+        if log and log not in str(error):  # a wait for the daemon quotes it
             say(f"The end of the log:\n{log}")
         return False
     return True

@@ -71,3 +71,12 @@ def test_other_namespaces_are_not_taken_for_those_of_a_lab(tmp_path, monkeypatch
         (tmp_path / name).touch()
     monkeypatch.setattr(command_server, "NAMESPACES", tmp_path)
     assert command_server.published_names() == ours
+
+
+@pytest.mark.parametrize("error", ["no answer", "not within 60 s: `Startup complete`\nInitializing ipvs"])
+def test_a_failed_step_shows_the_log_once(error):
+    node, said = Mock(), []
+    node.daemon.tail.return_value = "Initializing ipvs"
+    assert not acceptance._run_step("start", Mock(side_effect=LabError(error)), node, said.append)
+    assert said[0] == f"FAILED    start           {error}"
+    assert "\n".join(said).count("Initializing ipvs") == 1
