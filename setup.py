@@ -1,7 +1,8 @@
-"""Give each commit a version that is higher than those before it: 0.9.0.post20260102030405+812.g17195ca.
+"""Give each commit a version that is higher than those before it.
 
-The first number after the series is the time of the commit in UTC. Unlike tags and the number of commits, it
-is also known in a shallow clone and in an archive. The number of commits orders those of the same second.
+A release is one commit, such as 0.10.0. Those that lead to it are 0.10.0.dev20260102030405+812.g17195ca.
+The number after `dev` is the time of the commit in UTC. Unlike tags and the number of commits, it is also
+known in a shallow clone and in an archive. The number of commits orders those of the same second.
 """
 
 import runpy
@@ -10,7 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-SERIES = "0.9.0"
+VERSION = "0.10.0.dev0"  # only the commit of a release lacks the suffix
 ROOT = Path(__file__).resolve().parent
 VERSION_FILE = ROOT / "keepalive_py" / "_version.py"
 ARCHIVED_COMMIT = "$Format:%ct %H$"  # `git archive` fills this in (.gitattributes)
@@ -21,6 +22,9 @@ def git(*words: str) -> str:
 
 
 def version() -> str:
+    release, is_development, _ = VERSION.partition(".dev")
+    if not is_development:
+        return release
     if (ROOT / ".git").exists() and shutil.which("git"):
         commit = git("log", "-1", "--no-show-signature", "--format=%ct %H")
         count = git("rev-list", "--count", "HEAD")
@@ -29,9 +33,9 @@ def version() -> str:
     elif VERSION_FILE.exists() and not (ROOT / ".git").exists():  # a source distribution
         return str(runpy.run_path(str(VERSION_FILE))["__version__"])
     else:
-        return SERIES
+        return VERSION
     seconds, name = commit.split()
-    return f"{SERIES}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(seconds)))}+{count}.g{name[:7]}"
+    return f"{release}.dev{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(seconds)))}+{count}.g{name[:7]}"
 
 
 def write_version_file() -> None:

@@ -106,7 +106,7 @@ def assert_runs(step: dict[str, Any], version: str, *packages: str) -> None:
     assert sorted(step["installed"]) == sorted(packages), step
     assert step["running"].startswith(version), step
     for name in {OURS, LINKS}.intersection(packages):
-        assert step["installed"][name].startswith(step["running"]), step
+        assert step["installed"][name].replace("~", ".").startswith(step["running"]), step
     assert step["is_edited"], step
 
 
@@ -134,7 +134,7 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
     repository = cached("keepalived", build_repository)
     steps = boot(tmp_path, "guest_releases.py", "taken-over", keepalived=repository, **packages)
     (package,) = packages["present"].glob(f"{OURS}_*.deb")
-    present = package.name.split("_")[1].rpartition("+")[0]
+    present = package.name.split("_")[1].rpartition("+")[0].replace("~", ".")
 
     in_place = {
         "takeover": ("0.8.0", OURS, "keepalived"),

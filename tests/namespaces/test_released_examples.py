@@ -30,8 +30,7 @@ def run_python(*words, cwd, niceness=0):
 
 
 def test_the_test_suite(release):
-    counts = {"401787d": 23, "f41109b": 24, "349945e": 24, "6e4e183": 24, "7f074a8": 24, "56a5c93": 24}
-    count = counts.get(release, 16)
+    count = {"85abbdf": 16, "fefd33a": 16, "029a68a": 16, "401787d": 23}.get(release, 24)
     assert f"{count} passed" in run_python(
         "-m", "pytest", "-p", "no:cacheprovider", cwd=source_of(release) / "examples/testing"
     )

@@ -26,7 +26,7 @@ NAMES = [name for names in GROUPS.values() for name in names]
 EXAMPLE = re.compile(r"(?m)^(\w+)# (.*)\n((?:(?!\w+# ).*\n)*)")
 # What differs in each run: version, times, generations and numbers of connections.
 VARIABLE = re.compile(
-    r"(?<= )\d+\.\d+\.\d+(\.post\S+)?(?= )|since \S+ \d\d:\d\d|\d+(?= connection| +shared)|(?<=connection)s"
+    r"(?<= )\d+\.\d+\.\d+(\.dev\S+)?(?= )|since \S+ \d\d:\d\d|\d+(?= connection| +shared)|(?<=connection)s"
 )
 # A drain prints a line for each state that it finds, and a slow routing daemon shows it more of them.
 PROGRESS = re.compile(r"(?m)^(still announced: \S+).*(?:\n\1(?: \(.*\))?$)*")
