@@ -15,10 +15,10 @@ import tiers
 from hypothesis import HealthCheck, settings
 from isolation import guard, isolate
 from lab import needs, stalls
+from tiers import suite_of
 
 from keepalive_py.system import registry
 
-HERE = Path(__file__).parent
 MAY_SKIP = ("unit", "traffic")
 LEFT_OUT = pytest.StashKey[int]()
 
@@ -30,10 +30,6 @@ settings.register_profile("seeded", settings.get_profile("random"), derandomize=
 settings.load_profile("seeded")
 
 
-def suite_of(path):
-    return next((each.name for each in (path, *path.parents) if each.parent == HERE), "")
-
-
 def suites_left_out():
     names = set(os.environ.get("KEEPALIVE_LEAVE_OUT", "").replace(",", " ").split())
     if os.environ.get("KEEPALIVE_WITHOUT_KERNEL") == "1":
@@ -42,9 +38,8 @@ def suites_left_out():
 
 
 def pytest_addoption(parser):
-    parser.addoption(
-        "--tier", choices=("quick", "slow"), help="run only these unit tests; see tests/tiers.py"
-    )
+    parser.addoption("--tier", choices=tiers.TIERS, default="all", help="see tests/tiers.py")
+    parser.addoption("--clock", choices=tiers.CLOCKS, help="only the tests for this clock of the test kernel")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -55,10 +50,11 @@ def pytest_configure(config):
 
 
 def pytest_collection_modifyitems(config, items):
-    if tier := config.getoption("tier"):
-        selected = tiers.select(items, tier)
-        config.hook.pytest_deselected(items=list(set(items).difference(selected)))
-        items[:] = selected
+    selected = tiers.of_tier(items, config.getoption("tier"))
+    if clock := config.getoption("clock"):
+        selected = tiers.of_clock(selected, clock)
+    config.hook.pytest_deselected(items=list(set(items).difference(selected)))
+    items[:] = selected
     names = suites_left_out()
     if names and (left_out := [item for item in items if suite_of(item.path) in names]):
         items[:] = [item for item in items if suite_of(item.path) not in names]

@@ -1,41 +1,70 @@
-"""Splits the unit tests into those of `tox` (`--tier quick`) and of `tox -e slow` (`--tier slow`).
+"""Selects the tests of a tier (`--tier`) and of a clock (`--clock`) by their marks.
 
-slow.txt lists the slow test functions. Of those that it marks as `sampled`, the quick tier runs a few cases,
-and the slow tier all. Without `--tier`, every test runs in full.
+slow        A unit test that `tox` leaves to `tox -e slow`.
+sampled     A slow unit test of which `tox` runs a few cases.
+release     A system test that CI leaves to the release tier.
+real_clock  A test that the test kernel must not run on its virtual clock.
+
+The last two take arguments. `only` and `but` have patterns of the cases that the mark does or does not apply
+to, as in `release(only=["frr-*"])`. `suite` limits the mark of a test that several suites import.
 """
 
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from hypothesis import settings
 
+HERE = Path(__file__).parent
+TIERS = ("quick", "slow", "ci", "release", "all")
+CLOCKS = ("virtual", "real")
 SAMPLED_PARAMETERS = 2
 SAMPLED_EXAMPLES = 5  # of Hypothesis
 
 
-def slow_tests():
-    """Return for the id of each slow function whether the quick tier samples it."""
-    lines = Path(__file__).with_name("slow.txt").read_text().splitlines()
-    entries = (line.split() for line in lines if line.startswith("tests/"))
-    return {name: marks == ["sampled"] for name, *marks in entries}
+def suite_of(path):
+    return next((each.name for each in (path, *path.parents) if each.parent == HERE), "")
 
 
-def select(items, tier):
-    """Return the items that a tier runs."""
-    listed = slow_tests()
+def is_marked(item, name):
+    return any(applies(item, **mark.kwargs) for mark in item.iter_markers(name))
+
+
+def applies(item, only=("*",), but=(), suite=None):
+    case = item.name.partition("[")[2].removesuffix("]")
+    return (
+        suite in (None, suite_of(item.path))
+        and any(fnmatchcase(case, pattern) for pattern in only)
+        and not any(fnmatchcase(case, pattern) for pattern in but)
+    )
+
+
+def of_clock(items, clock):
+    return [item for item in items if is_marked(item, "real_clock") == (clock == "real")]
+
+
+def of_tier(items, tier):
+    """Return the items that a tier runs. `quick` and `slow` together are `ci`."""
+    if tier == "all":
+        return items
+    items = [item for item in items if is_marked(item, "release") == (tier == "release")]
+    if tier == "slow":
+        return [item for item in items if is_marked(item, "slow") or is_marked(item, "sampled")]
+    if tier == "quick":
+        return sample([item for item in items if not is_marked(item, "slow")])
+    return items
+
+
+def sample(items):
     cases = {}
     selected = []
     for item in items:
-        function = item.nodeid.partition("[")[0]
-        if tier == "slow":
-            is_selected = function in listed
-        else:
+        if is_marked(item, "sampled"):
+            function = item.nodeid.partition("[")[0]
             cases[function] = cases.get(function, 0) + 1
-            is_sampled = listed.get(function, False) and cases[function] <= SAMPLED_PARAMETERS
-            is_selected = is_sampled or function not in listed
-            if is_sampled:
-                limit_examples(item.function)
-        if is_selected:
-            selected.append(item)
+            if cases[function] > SAMPLED_PARAMETERS:
+                continue
+            limit_examples(item.function)
+        selected.append(item)
     return selected
 
 

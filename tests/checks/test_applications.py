@@ -14,6 +14,8 @@ from lab.vrrp_pair import Pair
 from keepalive_py.cli.ctl import main
 from keepalive_py.lab.waiting import LabError, equal, eventually
 
+pytestmark = pytest.mark.release  # takes minutes
+
 PAGE = (Path(__file__).parents[2] / "docs/applications.md").read_text()
 HAPROXY, PROXY_PAIR, DATABASE_PAIR = re.findall(r"(?ms)^```\n(.*?)^```", PAGE)
 PROGRAMS = max(Path("/usr/lib/postgresql").glob("*/bin"), default=Path())

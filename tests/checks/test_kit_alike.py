@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from lab.planted_mistakes import MISTAKES
 
+pytestmark = pytest.mark.release  # takes minutes
+
 
 @pytest.mark.usefixtures("site")
 def test_each_kind_of_mistake_has_the_same_effect_in_the_kit():

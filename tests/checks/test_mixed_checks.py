@@ -3,6 +3,8 @@
 import pytest
 from lab.mixed_checks import generate, play
 
+pytestmark = pytest.mark.release  # a sample of a long run
+
 MIXES = [("blocks", "blocks", "crashes", "leaks descriptors"), ("blocks", "spins", "hangs", "leaks memory")]
 
 

@@ -1,8 +1,11 @@
 """The cluster of docs/first-cluster.md, when the answers to its checks need its own local routes."""
 
+import pytest
 from lab.soak.guide import NODES
 from lab.soak.silent_faults import first_cluster
 from lab.soak.site import OWN, RANGE, VIP
+
+pytestmark = pytest.mark.release  # CI has these outages in the unit tests
 
 
 def test_the_address_returns_after_an_outage_of_the_application_and_of_the_network(tmp_path):

@@ -2,9 +2,12 @@
 
 import re
 
+import pytest
 from lab.debian import ROOT
 from lab.soak import guide
 from lab.soak.silent_faults import first_cluster
+
+pytestmark = pytest.mark.release  # takes 100 s
 
 SECTION = re.search(r"(?s)## Add IPv6\n.*?\n(?=## )", (ROOT / "docs/cluster.md").read_text())[0]
 

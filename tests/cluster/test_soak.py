@@ -1,5 +1,6 @@
 """The guide of the reference system works, and everyday operations cost it no connection."""
 
+import pytest
 from lab.soak.run import soak
 from lab.stalls import WrongState
 
@@ -20,6 +21,7 @@ def test_changes_of_the_reference_system(tmp_path, capsys):
     check(tmp_path, capsys, count=len(CHANGES), names=CHANGES)
 
 
+@pytest.mark.release  # measures how soon something happens
 def test_the_reference_system_in_operation(tmp_path, capsys):
     """Servers, links and nodes fail. A node that reacts a second late loses clients."""
     check(tmp_path, capsys, seconds=60)

@@ -466,6 +466,7 @@ class DataplaneContract:
         await plane.open()
         assert await plane.read() == table((service(), []))
 
+    @pytest.mark.slow
     async def test_a_thousand_services_with_ten_servers_each_in_one_go(self, plane: Dataplane) -> None:
         wanted = large_table(1000, 10)
         await accept(plane, *additions(wanted))

@@ -1,12 +1,11 @@
 """`keepalived -t` of Debian and we end with the same status on the same files.
 
-The files are the cases of `config_cases` and a sample of the corpus (with KEEPALIVE_WHOLE_CORPUS=1
-all of it). Known differences are listed there, each with a reason.
+The files are the cases of `config_cases` and the corpus, of which CI has a sample. Known differences
+are listed there, each with a reason.
 """
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -17,7 +16,6 @@ from config_corpus import WHERE, Entry, entries
 from lab.daemons import Keepalived
 
 KEEPALIVED = shutil.which(Keepalived.program) or ""
-WHOLE = os.environ.get("KEEPALIVE_WHOLE_CORPUS") == "1"
 ONE_IN = 7
 SECONDS = 30
 
@@ -69,18 +67,21 @@ def test_what_the_host_has(case: Case, tmp_path: Path) -> None:
     assert status_of(tmp_path) == case.status
 
 
-def sampled(where: str) -> list[Entry]:
-    """Every listed difference, and one in so many of the others."""
-    found = [each for each in entries(where) if "eth0" not in each.text]
-    return [each for each in found if WHOLE or each.reason or each.line % ONE_IN == 0]
+def part_of(entry: Entry) -> str:
+    """The sample has every listed difference, and one in so many of the others."""
+    return "sample" if entry.reason or entry.line % ONE_IN == 0 else "rest"
 
 
+@pytest.mark.release(only=["*-rest"])
+@pytest.mark.parametrize("part", ["sample", "rest"])
 @pytest.mark.parametrize("where", WHERE)
-def test_corpus(where: str, tmp_path: Path) -> None:
+def test_corpus(where: str, part: str, tmp_path: Path) -> None:
     if not is_2_2_7():
         pytest.skip("the statuses are those of keepalived 2.2.7")
     wrong = []
-    for entry in sampled(where):
+    for entry in entries(where):
+        if "eth0" in entry.text or part_of(entry) != part:
+            continue
         (tmp_path / MAIN).write_text(entry.text)
         status = status_of(tmp_path)
         if not agrees(status, entry.theirs, entry.reason):

@@ -27,6 +27,10 @@ HERE = Path(__file__).parent
 SCENARIOS = {scenario.id: scenario for scenario in load(HERE / "scenarios")}
 INTENDED = compare.load_intended(HERE / "differences.toml")
 LACKING = lacking("keepalived", "ipvsadm", "ip", "openssl")
+IN_CI = (
+    "methods", "T28", "schedulers", "defaults", "protocols", "persistence", "thresholds", "group-DR",
+    "group-v6", "group-reload", "mixed-family", "twice",
+)  # fmt: skip
 
 Both = tuple[Future[list[Record]], Future[list[Record]]]
 Runs = dict[str, Both]
@@ -66,6 +70,7 @@ def _selected(request: pytest.FixtureRequest) -> list[Scenario]:
     return [SCENARIOS[name] for name in named if name in SCENARIOS]
 
 
+@pytest.mark.release(but=IN_CI)
 @pytest.mark.skipif(bool(LACKING), reason=LACKING)
 @pytest.mark.parametrize("scenario", SCENARIOS)
 def test_keepalive_py_does_what_keepalived_does(scenario: str, runs: Runs) -> None:

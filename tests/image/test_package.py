@@ -16,6 +16,8 @@ import pytest
 from isolation import for_download
 from releases.installation import require_history
 
+pytestmark = pytest.mark.release
+
 ROOT = Path(__file__).parents[2]
 HERE = Path(__file__).parent
 KERNEL = "/usr/bin/linux.uml"  # Debian's user-mode-linux

@@ -22,6 +22,8 @@ from isolation import for_download
 from releases.conffiles import RELEASED, digests_below
 from releases.installation import require_history
 
+pytestmark = pytest.mark.release
+
 ROOT = Path(__file__).parents[2]
 HERE = Path(__file__).parent
 CACHE = ROOT / "build/image"

@@ -49,6 +49,7 @@ def test_sloppy_tcp_takes_over_no_connection_of_a_denied_client(chain):
     assert eventually(lambda: scheduled(chain), within=20, what="a connection") == {clients[-1]}
 
 
+@pytest.mark.release  # CI has this with nftables
 def test_a_service_that_nobody_removes_stays_closed(chain):
     """Without a state directory the next start takes it for another program's."""
     chain.add_clients(4, NUMBERS)

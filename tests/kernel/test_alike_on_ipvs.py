@@ -5,6 +5,8 @@ from lab.alike_cases import *  # noqa: F403
 from lab.chain import Chain
 from lab.daemons import QuickKeepalivePy
 
+pytestmark = pytest.mark.release  # CI has this with nftables
+
 
 @pytest.fixture
 def chain(tmp_path):

@@ -4,6 +4,8 @@ import pytest
 from lab.ansible import STEPS, ManagedNode
 from lab.migrations.site import Site
 
+pytestmark = pytest.mark.release  # takes minutes; the property test of starts plays what such tools do
+
 
 @pytest.mark.parametrize("is_ours", [True, False], ids=["ours", "keepalived"])
 def test_each_restart_runs_the_file_that_ansible_has_written(is_ours, tmp_path):

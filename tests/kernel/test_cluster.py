@@ -91,6 +91,7 @@ def send_a_datagram_from_each() -> None:
             sender.sendto(b"?", (VIP, 80))
 
 
+@pytest.mark.release(only=["frr"])  # CI has the other routing daemon
 def test_flows_go_where_we_say(cluster: Cluster) -> None:
     """Through two routers that hash, one after the other."""
     if not Path("/proc/sys", *SEED_FILE.split(".")).exists():
@@ -114,6 +115,7 @@ def test_flows_go_where_we_say(cluster: Cluster) -> None:
     assert all(said.values())
 
 
+@pytest.mark.release  # measures how soon something happens
 @pytest.mark.parametrize("scenario", scenarios.SCENARIOS, ids=scenarios.title)
 def test_scenario(
     cluster: Cluster, client: Client, scenario: scenarios.Scenario, capsys: pytest.CaptureFixture[str]
@@ -124,6 +126,7 @@ def test_scenario(
             print(f"\n  {cluster.kind:5} {scenarios.title(scenario)}: {line}", end="")
 
 
+@pytest.mark.release  # CI has this in the soak test
 def test_the_doctor_and_the_status_find_nothing(cluster: Cluster, client: Client) -> None:
     cluster.wait_healthy()
     daemon = cluster.daemons[1]
@@ -132,6 +135,7 @@ def test_the_doctor_and_the_status_find_nothing(cluster: Cluster, client: Client
     assert result["state"] == "ok", result["summary"]
 
 
+@pytest.mark.release(only=["frr"])  # CI has the other routing daemon
 def test_a_node_without_forwarding_hands_its_traffic_over(cluster: Cluster) -> None:
     cluster.wait_healthy()
     first, *others = cluster.numbers

@@ -34,7 +34,10 @@ from keepalive_py.lab.traffic import Stream
 from keepalive_py.lab.waiting import LabError, equal, eventually
 
 LACKING = lacking("ipvsadm", "ip")
-pytestmark = pytest.mark.skipif(bool(LACKING), reason=LACKING)
+pytestmark = [
+    pytest.mark.release,  # CI has random edits in tests/reloads and in the soak test
+    pytest.mark.skipif(bool(LACKING), reason=LACKING),
+]
 
 SECONDS = float(os.environ.get("KEEPALIVE_SOAK_SECONDS", "30"))
 LONG = "KEEPALIVE_SOAK_SECONDS" in os.environ

@@ -6,6 +6,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.release  # CI runs this demonstration in tests/traffic and tests/vm
+
 DEMO = Path(__file__).parents[2] / "examples/demo/demo.py"
 
 

@@ -18,6 +18,7 @@ def farm(tmp_path):
         yield built
 
 
+@pytest.mark.release  # CI has this with nftables
 def test_bad_dns_costs_no_connection(farm):
     check_failures_of_dns(farm)
 

@@ -155,6 +155,7 @@ def test_a_correct_site_has_no_problem_and_stays_as_it_is(build, method):
     assert site.doctor("--real-server", "-f", str(site.daemon.config), host=site.servers[0])["state"] == "ok"
 
 
+@pytest.mark.release  # CI has this subject with nftables
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_mistake(build, name):
     mistake = MISTAKES[name]

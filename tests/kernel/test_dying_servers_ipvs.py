@@ -8,6 +8,8 @@ from lab.topology import GUE_PORT, VIP
 
 from keepalive_py.lab.waiting import equal, eventually
 
+pytestmark = pytest.mark.release  # measures how soon something happens
+
 GUE = f"TUN type gue port {GUE_PORT}"
 
 

@@ -4,12 +4,15 @@ import contextlib
 import socket
 import tempfile
 
+import pytest
 from lab.shared_node.history import TABLE_SIZE
 from lab.shared_node.properties import small_table
 
 from keepalive_py.kernel.conntrack import read_failures, read_number
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
+
+pytestmark = pytest.mark.release  # takes minutes, and CI has nothing like it
 
 TRACK = "table ip own { chain out { type filter hook output priority 0; ct state new; }; }"
 NEARLY_FULL = TABLE_SIZE - 10

@@ -20,6 +20,8 @@ from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.traffic import Client
 from keepalive_py.lab.web_server import WebServer
 
+pytestmark = pytest.mark.release  # CI has this subject with nftables
+
 NAMES = ("lvs1", "lvs2", "lvs3")
 VIP, PORT = "192.0.2.10", 8000  # without IPVS nothing listens on this port
 SERVICE = f"TCP {VIP}:{PORT}"

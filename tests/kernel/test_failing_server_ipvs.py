@@ -1,7 +1,10 @@
 """IPVS does not show whether a server has answered a SYN. The alert must tell its fault from a flood."""
 
+import pytest
 from lab.announcements.histories import generate
 from lab.announcements.properties import play
+
+pytestmark = pytest.mark.release  # takes 40 s for each case; CI has others of the kind
 
 
 def test_a_server_without_its_route_back_pages_and_a_flood_does_not():

@@ -3,6 +3,8 @@
 import pytest
 from lab.feature_pairs import rows, trial
 
+pytestmark = pytest.mark.release  # CI has this subject with nftables
+
 ROWS = (
     "method=DR check=PYTHON_CHECK user=nobody check_via_service=on access=on group=marks",
     "method=TUN family=6 check=TCP_CHECK+half_open check_via_service=on clients=redispatch mark=moved",

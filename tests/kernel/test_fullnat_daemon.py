@@ -316,6 +316,7 @@ def story(tmp_path: Path) -> Iterator[Story]:
     made.close()
 
 
+@pytest.mark.release  # CI has this in the soak test
 def test_no_connection_to_a_healthy_server_is_lost(story: Story) -> None:
     story.write()
     story.start()

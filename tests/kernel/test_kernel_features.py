@@ -46,6 +46,7 @@ def add_each_feature(chain, host, head, method, require_service):
     return {name: outcome for name, outcome in outcomes.items() if not is_expected(name, host, outcome)}
 
 
+@pytest.mark.release  # CI has the present kernel and the last release
 @pytest.mark.parametrize("host", [each for each in HOSTS if each != "dpvs"])
 def test_a_new_feature_works_or_is_refused_or_is_named(host, tmp_path):
     def require_service():

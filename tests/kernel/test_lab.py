@@ -38,6 +38,7 @@ def strangers() -> list[str]:
     return [line for line in lines if str(command_server.HOME) in line]
 
 
+@pytest.mark.release  # test_cluster.py builds the same lab in CI
 def test_a_lab_stays_up_serves_and_is_taken_down() -> None:
     if without_nat_by_nftables():
         pytest.skip(without_nat_by_nftables())

@@ -35,6 +35,7 @@ def test_direct_routing_is_limited_without_conntrack(chain, protocol):
     assert chain.node.call(conntrack.read_number, "count") == 0
 
 
+@pytest.mark.release  # CI has this with nftables
 def test_a_backup_gives_no_places_to_the_connections_of_its_master(chain):
     """The router in front plays the master, and is its own real server."""
     master = chain.front

@@ -3,6 +3,7 @@
 import contextlib
 from functools import partial
 
+import pytest
 from lab.daemons import PreloadedKeepalivePy
 from lab.limit_cases import count_places, has_limits
 from lab.preload import Preload
@@ -10,6 +11,8 @@ from lab.preload import Preload
 from keepalive_py.lab.cluster import FULLNAT, NO_SYSLOG, SERVICES, Cluster
 from keepalive_py.lab.long_connections import LongConnections
 from keepalive_py.lab.network import VIP
+
+pytestmark = pytest.mark.release  # CI has this with nftables
 
 TRANSLATED = [service for service in SERVICES if service[0] == VIP]
 LIMITS = "max_connections 2\n max_connection_rate 1"

@@ -4,6 +4,8 @@ import pytest
 from lab.migrations.setups import SETUPS
 from lab.migrations.steps import live
 
+pytestmark = pytest.mark.release  # CI migrates a pair under systemd, and a table in test_takeover.py
+
 
 @pytest.mark.parametrize("run", ["migrated", "control"])
 @pytest.mark.parametrize("kind", [each for each in SETUPS if each.needs_ipvs])

@@ -16,7 +16,10 @@ from keepalive_py.cli.client import Client
 from keepalive_py.lab.waiting import equal
 
 LACKING = lacking("ipvsadm", "ip")
-pytestmark = pytest.mark.skipif(bool(LACKING), reason=LACKING)
+pytestmark = [
+    pytest.mark.release,  # CI has the present kernel and the last release
+    pytest.mark.skipif(bool(LACKING), reason=LACKING),
+]
 
 CONFIG = f"""
 virtual_server {VIP[4]} 80 {{

@@ -4,6 +4,7 @@ import pytest
 from lab.announcements.site import PORTS, Setup, Site, answers
 
 
+@pytest.mark.release(only=["6"])  # CI has generated histories, and a case of this kind
 @pytest.mark.parametrize("family", [4, 6])
 def test_the_route_follows_health_and_drains(family):
     with Site(Setup("frr-network", family, is_preset=True, nodes=1), dataplane="ipvs") as site:

@@ -13,6 +13,8 @@ from releases.installation import source_of
 from test_traffic import until_served_by, virtual_server
 from test_units import LONG, UNIT, install
 
+pytestmark = pytest.mark.release  # CI has the present kernel and the last release
+
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_units(release, tmp_path):

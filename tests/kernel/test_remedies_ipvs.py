@@ -36,11 +36,13 @@ def test_a_sample_of_the_commands(tmp_path, name):
     check_remedy(tmp_path, name, "ipvs")
 
 
+@pytest.mark.release  # CI has such remedies with nftables
 @pytest.mark.parametrize("name", [name for name in names("ipvs") if name not in IN_CI])
 def test_the_printed_command_ends_the_problem_and_does_no_harm(tmp_path, name):
     check_remedy(tmp_path, name, "ipvs")
 
 
+@pytest.mark.release  # CI has such remedies with nftables
 def test_the_command_for_a_full_conntrack_table_makes_room(tmp_path, request):
     request.addfinalizer(partial(LIMIT.write_text, LIMIT.read_text()))
     case = Case(
@@ -60,6 +62,7 @@ def test_the_command_for_a_full_conntrack_table_makes_room(tmp_path, request):
         eventually(lambda: not visit.remaining(STATUS), within=3 * TIMEOUT, what=farm.daemon.tail, every=2)
 
 
+@pytest.mark.release  # CI has such remedies with nftables
 def test_checks_from_an_address_of_vrrp_are_named_and_a_host_prefix_ends_that(tmp_path):
     checked = CASES["checks from the virtual address"].config
     case = Case(
@@ -112,6 +115,7 @@ WORKING_SOURCES = {
 }  # fmt: skip
 
 
+@pytest.mark.release(only=["servers*"])  # CI has the other case
 @pytest.mark.parametrize("name", WORKING_SOURCES)
 def test_a_check_that_passes_refutes_the_warning_about_its_source(tmp_path, name):
     case = WORKING_SOURCES[name]

@@ -1,11 +1,10 @@
 """The host's firewall loads from a ruleset that was saved beside IPVS."""
 
-import os
-
+import pytest
 from lab.saved_rulesets import Trial, run_trial
 
 
+@pytest.mark.release  # CI has this with nftables
 def test_a_node_with_every_feature(tmp_path):
-    play = Trial.play if os.environ.get("KEEPALIVE_ALL") else Trial.play_briefly
-    tables = {name.removeprefix("keepalive_py_") for name in run_trial(tmp_path, 0, "ipvs", play)}
+    tables = {name.removeprefix("keepalive_py_") for name in run_trial(tmp_path, 0, "ipvs", Trial.play)}
     assert tables >= {"keepalived_ipvs", "access", "access_owned", "flush_guard", "shared", "timeouts"}

@@ -26,6 +26,8 @@ from keepalive_py.lab.scenarios import title
 from keepalive_py.lab.survival import STEPS, Load, Step, count_bytes, open_load, run_step
 from keepalive_py.lab.waiting import eventually
 
+pytestmark = pytest.mark.release  # CI has a sample
+
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:

@@ -3,6 +3,7 @@
 import contextlib
 from functools import partial
 
+import pytest
 from lab.daemons import PreloadedKeepalivePy
 from lab.preload import Preload
 
@@ -18,6 +19,7 @@ PROXIED = [
 ]
 
 
+@pytest.mark.release  # takes minutes, and CI has nothing like it
 def test_connections_by_cookie_survive_the_death_of_two_nodes_in_turn(tmp_path):
     with contextlib.ExitStack() as stack:
         preload = stack.enter_context(contextlib.closing(Preload()))

@@ -120,6 +120,7 @@ def named(address: str) -> str:
     return f"[{address}]:80" if ":" in address else f"{address}:80"
 
 
+@pytest.mark.release  # measures how soon something happens
 @pytest.mark.parametrize(("method", "family"), WAYS)
 def test_a_server_that_dies_costs_no_more_than_the_detection_time(
     method: str, family: int, build: Callable[..., Topology], daemon_on: Callable[..., Daemon]
@@ -161,6 +162,7 @@ def lost_to_a_dead_server(topology: Topology, family: int) -> list[Attempt]:
     return client.errors(since=gone)
 
 
+@pytest.mark.release  # measures how soon something happens
 def test_a_server_that_goes_silent_is_taken_out_as_well(
     build: Callable[..., Topology], daemon_on: Callable[..., Daemon]
 ) -> None:

@@ -12,7 +12,7 @@ import pytest
 from lab import table
 from lab.servers import Server
 from lab.topology import VIP, Topology
-from releases import HERE, RELEASES, recorded_names
+from releases import HERE, LAST_RELEASE, RELEASES, recorded_names
 from releases.installation import Installation
 from test_traffic import virtual_server
 
@@ -121,6 +121,7 @@ def by_restart(daemon):
     daemon.start()
 
 
+@pytest.mark.release(but=["85abbdf-*", f"{LAST_RELEASE}-in_place"])  # CI has the first release and the last
 @pytest.mark.parametrize("replace", [in_place, by_restart])
 def test_an_upgrade_keeps_state_timers_and_connections(node, replace):
     began = time.monotonic()

@@ -2,6 +2,7 @@
 
 from functools import partial
 
+import pytest
 from lab.daemons import PreloadedKeepalivePy
 from lab.preload import shared_preload
 from lab.vrrp_pair import Pair, can_reach
@@ -47,6 +48,7 @@ def count(node):
     return sum("/32" in address for address in node.addresses()), len(routes)
 
 
+@pytest.mark.release  # takes minutes, and CI has nothing like it
 def test_addresses_and_routes_follow_a_restart_of_the_network(tmp_path):
     def wait_for(master, other):
         equal(lambda: (count(master), count(other)), ((6, 6), (0, 0)), within=90, what="addresses and routes")

@@ -215,6 +215,7 @@ def trying(chain):
         thread.join()
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_denied_client_never_gets_a_connection(chain):
     (other,) = chain.add_clients(4, [16])
     many = [f"10.{50 + n // 250}.{n % 250}.{'1' if n % 2 else '0/25'}" for n in range(5000)]
@@ -255,6 +256,7 @@ def test_several_lists_of_a_service_all_count(chain):
     expect(chain, (17, 18, 19, 25, 26, 27), VIP[4])
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_service_with_a_faulty_list_is_not_served(chain):
     chain.add_clients(4, NUMBERS)
     chain.run(group("deny", "ipset:bots"), service(4, 80, DENY), service(4, 81), service(4, 82, ALLOW))
@@ -264,6 +266,7 @@ def test_a_service_with_a_faulty_list_is_not_served(chain):
     assert "deny_address_group bad has the line `ipset:bots`" in chain.problems()["access_list_missing"]
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_service_is_not_served_until_the_kernel_takes_its_list(chain):
     with contextlib.closing(NamedTable("keepalive_py_access", str(chain.node.path))) as squatter:
         assert squatter.own()

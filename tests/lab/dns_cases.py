@@ -38,6 +38,7 @@ def start(farm, names, addresses, text):
     farm.wait_up(addresses)
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_rolling_replacement_costs_no_connection(farm, names):
     start(farm, names, OLD, service())
     with farm.load():
@@ -76,6 +77,7 @@ def test_a_server_that_closes_its_port_first_keeps_its_connections_and_loses_its
     assert server_of(connection) == stopping
 
 
+@pytest.mark.release  # CI has every order in tests/unit/pools
 @pytest.mark.parametrize("program", os.environ.get("KEEPALIVE_NAME_SERVERS", "dnsmasq").split())
 def test_every_order_of_a_deployment(farm, tmp_path, program):
     with contextlib.closing(NAME_SERVERS[program](farm.node, tmp_path, program)) as server:
@@ -134,8 +136,11 @@ def test_changes_of_pools_end_where_a_start_would(farm, names):
     equal(lambda: node_state(farm) ^ after_changes, set(), within=30, what="the same state")
 
 
-def check_failures_of_dns(farm):
-    """Each failure meets a running daemon, a reload and a start. KEEPALIVE_ALL restarts for every one."""
+EVERY_FAILURE = len(CAUSES)
+
+
+def check_failures_of_dns(farm, restarts=EVERY_FAILURE):
+    """Each failure meets a running daemon and a reload, and the first `restarts` of them meet a start."""
     names = ScriptedNameServer()
     names.zone = [f"{NAME}. 0 A {address}" for address in OLD]
     farm.node.run(names.start(DNS_PORT))
@@ -155,7 +160,7 @@ def check_failures_of_dns(farm):
             wait_named(cause)
             farm.run(service(scheduler=("rr", "wrr")[number % 2]))
             wait_named(cause)
-            if number < 2 or os.environ.get("KEEPALIVE_ALL"):
+            if number < restarts:
                 farm.daemon.stop()
                 if number == 1:  # the kernel's table alone has to do
                     (farm.daemon.directory / "state/pools.json").unlink()

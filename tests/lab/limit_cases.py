@@ -147,6 +147,7 @@ def test_max_connections_holds_and_a_reload_breaks_nothing(chain):
     assert "limit_reached" not in chain.problems()
 
 
+@pytest.mark.release(only=["FNAT"], suite="kernel")  # CI has this with nftables
 @pytest.mark.parametrize("method", ["FNAT", "NAT"])
 def test_each_end_of_a_connection_frees_its_place(chain, method):
     chain.run(service(4, 80, "max_connections 4", method=method))
@@ -165,6 +166,7 @@ def test_each_end_of_a_connection_frees_its_place(chain, method):
     fill(chain, 4)
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_closed_connections_do_not_fill_a_small_limit(chain):
     chain.run(service(4, 80, "max_connections 20"))
     for _ in range(150):
@@ -174,6 +176,7 @@ def test_closed_connections_do_not_fill_a_small_limit(chain):
         assert not table.counters(rules.COUNTERS["max_connections"])
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 @pytest.mark.parametrize("method", ["FNAT", "NAT"])
 def test_places_without_a_connection_are_freed_when_a_client_needs_them(chain, method):
     chain.run(service(4, 80, "max_connections 5", method=method))
@@ -187,6 +190,7 @@ def test_places_without_a_connection_are_freed_when_a_client_needs_them(chain, m
     assert all(map(ask, held))
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_few_closes_let_no_crowd_pass(chain):
     """Without the daemon, only the rules can bound the burst."""
     chain.run(service(4, 80, "max_connections 40"))
@@ -204,6 +208,7 @@ def test_a_few_closes_let_no_crowd_pass(chain):
         assert len(answered(crowd, "TCP")) <= 40 + 3 * len(leaving)
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_clients_that_have_passed_without_a_place_get_the_free_ones(chain):
     chain.run(service(4, 80, "max_connections 4"))
     placed = knock(chain, 4, 4)
@@ -228,6 +233,7 @@ def test_clients_that_have_passed_without_a_place_get_the_free_ones(chain):
     assert all(map(ask, unplaced))
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_half_open_connections_lose_their_places_and_established_ones_do_not(chain):
     chain.run(service(4, 80, "max_connections 5"), service(4, 81, "max_connections 5", method="NAT"))
     for port in (80, 81):
@@ -260,6 +266,7 @@ def test_max_connection_rate_drops_new_clients_only(chain):
     assert line in chain.daemon._request("GET", "/metrics")
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_groups_marks_and_all_ports(chain):
     to_port = rule.only(Family.INET, Protocol.TCP) + rule.load(rule.DESTINATION_PORT)
     marking = to_port + rule.compare((90).to_bytes(2)) + firewall.set_mark(7)
@@ -286,6 +293,7 @@ def test_groups_marks_and_all_ports(chain):
     fill(chain, 2, VIP[4], 90)
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_the_count_outlasts_a_restart_and_a_reload_of_the_firewall(chain):
     blocks = (
         service(4, 80, "max_connections 3"),
@@ -303,6 +311,7 @@ def test_the_count_outlasts_a_restart_and_a_reload_of_the_firewall(chain):
     assert all(map(ask, held))
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_dropped_client_is_no_sign_of_a_dying_server(chain):
     chain.run(service(4, 80, "name noisy", "redispatch", "max_connections 3"))
     fill(chain, 3)
@@ -319,6 +328,7 @@ def test_a_dropped_client_is_no_sign_of_a_dying_server(chain):
     ] * 3
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_the_doctor_names_the_limit_that_drops_a_client(chain):
     chain.run(service(4, 80, "max_connections 2"))
     fill(chain, 2)

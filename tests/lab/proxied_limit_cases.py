@@ -5,6 +5,8 @@ It needs root, because a new kernel refuses the proxy's rules in a user namespac
 
 import contextlib
 
+import pytest
+
 from keepalive_py.dataplane.limits.rules import COUNTERS, CROWDED
 from keepalive_py.lab.waiting import eventually
 from lab.access_cases import DENY, attempt, group
@@ -36,6 +38,7 @@ def test_the_syn_proxy_and_access_lists_come_before_the_limits(chain):
         assert not ask(beyond)
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_unproven_syns_do_not_displace_clients(chain):
     """The flood stays below `syn_proxy_rate`."""
     chain.run(
@@ -56,6 +59,7 @@ def test_unproven_syns_do_not_displace_clients(chain):
     assert served == 5
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_clients_beyond_the_limit_get_in_when_the_peak_is_over(chain):
     """With a cookie they would have no second attempt."""
     chain.run(service(4, 80, "name proxied", "syn_proxy", "max_connections 4"))

@@ -86,6 +86,7 @@ def test_a_persistent_client_of_a_service_by_mark_is_rescued_early(make_pool):
     eventually(is_rescued, within=60, what="an early rescue")
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 @pytest.mark.parametrize("kind", FRONTS)
 def test_the_rescue_passes_what_stands_in_front_of_the_node(make_pool, dataplane, tmp_path, kind):
     pool = make_pool()
@@ -117,6 +118,7 @@ def test_no_reset_goes_to_other_systems_or_established_connections(make_pool):
     assert seen.resets == 0
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_the_rescue_works_although_no_reset_can_leave(make_pool):
     pool = make_pool()
     pool.run(pool.text("redispatch", NO_CHECKS))
@@ -126,6 +128,7 @@ def test_the_rescue_works_although_no_reset_can_leave(make_pool):
     assert list(pool.problems()) == ["server_ejected"]
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 @pytest.mark.parametrize("fault", ["crash", "silent"])
 def test_no_client_is_hurried_to_a_second_dead_server(make_pool, fault):
     pool = make_pool(servers=3)
@@ -202,6 +205,7 @@ def test_only_the_services_of_that_local_address_lose_the_server(make_pool):
     assert ":81" not in pool.problems()["server_ejected"]
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_no_server_is_ejected_if_none_answers_the_local_address(make_pool):
     pool = make_pool("FNAT")
     pool.run(with_routed_address(pool, pool.text("redispatch", NO_CHECKS)))

@@ -253,16 +253,6 @@ class Trial:
         self.clean_up()
         return {name.strip() for name in names}
 
-    def play_briefly(self):
-        """Only the listings of a daemon that runs and of one that was killed, for a slow kernel."""
-        self.run(draw_services(self.generator, 100))
-        names = firewall.tables(self.chain.node)
-        self.save()
-        self.chain.daemon.kill()
-        self.boot_node({PROGRAMS[0]: self.listing()})
-        self.clean_up()
-        return {name.strip() for name in names}
-
     def clean_up(self):
         node = self.chain.node
         if self.dataplane == "ipvs":  # its kernel has the dummies of the announcer

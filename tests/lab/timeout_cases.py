@@ -40,6 +40,7 @@ def entry_of(chain, port, protocol="tcp", version=4):
     return (words[3], int(words[2])) if words else ("", 0)
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 @pytest.mark.parametrize("protocol", ["TCP", "UDP"])
 def test_a_connection_keeps_the_port_of_its_client_if_that_is_free(chain, protocol):
     chain.run(*TCP_AND_UDP)
@@ -113,6 +114,7 @@ def test_closed_checks_leave_within_seconds_unless_they_hold_a_port_of_a_local_a
     chain.server.output(["nft", "-f", "-"], stdin=saved)  # a saved ruleset with these rules loads
 
 
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
 def test_a_new_kind_of_service_leaves_open_flows_their_timeouts(chain):
     chain.run(service(weights=ONE, protocol="UDP"))
     flow = chain.connect(protocol="UDP")

@@ -42,6 +42,7 @@ def test_a_generated_history(seed):
     assert play(replace(generate(seed), incidents=())).violations == []
 
 
+@pytest.mark.release(only=["15*"])  # takes 40 s for each case; CI has others of the kind
 @pytest.mark.parametrize(
     ("seed", "incident", "alert"),
     [
@@ -56,6 +57,8 @@ def test_a_fault_that_fails_clients_pages(seed, incident, alert):
     assert any(alert in check for check in record.counts), record.counts
 
 
+# Takes 40 s for each case; CI has others of the kind.
+@pytest.mark.release(only=["new_groups", "scan", "flood"])
 @pytest.mark.parametrize("incident", ["blinking_default", "new_groups", "scan", "flood"])
 def test_a_harmless_incident_fails_no_client_and_pages_nobody(incident):
     history = generate(4).without_steps(incident)
@@ -73,6 +76,7 @@ def test_these_histories_have_each_kind_of_network_and_fault():
     assert actions >= {*NETWORK_FAULTS, "pools", "drain", "upgrade", "reboot", "add_port"}
 
 
+@pytest.mark.release  # CI has generated histories, and a case of this kind
 def test_the_oracle_notices_a_route_that_stays():
     step = Step("lose_default", 1, World(without_default=frozenset({1})))
     history = replace(generate(3), steps=(step,), incidents=())
@@ -80,12 +84,14 @@ def test_the_oracle_notices_a_route_that_stays():
     assert {each.kind for each in violations} == {"wrong route", "failed client"}
 
 
+@pytest.mark.release(only=["any"])  # CI has generated histories, and a case of this kind
 @pytest.mark.parametrize("rule", ["names", "any"])
 def test_a_failing_port_costs_its_neighbour_nothing(start, rule):
     losses = neighbour_losses(start("bird-rendered", rule=rule, nodes=3))
     assert (losses.new, losses.open) == (0, 0)
 
 
+@pytest.mark.release(only=["bird-with*", "frr-with*"])  # CI has generated histories, and a case of this kind
 @pytest.mark.parametrize("router", ["bird-with-drain", "frr-with-drain", "frr-rendered"])
 def test_a_partly_working_node_is_the_last_resort(start, router):
     site = start(router, nodes=2)
@@ -98,6 +104,7 @@ def test_a_partly_working_node_is_the_last_resort(start, router):
     site.wait_next_hops(1)
 
 
+@pytest.mark.release(only=["4"])  # CI has generated histories, and a case of this kind
 @pytest.mark.parametrize("family", [4, 6])
 def test_packets_to_a_withdrawn_address_are_served(start, family):
     site = start("frr-connected", family=family, is_preset=True)
@@ -116,6 +123,7 @@ def test_packets_to_a_withdrawn_address_are_served(start, family):
     eventually(lambda: node.output(lookup).startswith("local "), within=TIMEOUT, what="the local route")
 
 
+@pytest.mark.release(only=["bird*"])  # CI has generated histories, and a case of this kind
 @pytest.mark.parametrize("router", UNCONDITIONAL)
 def test_a_drain_fails_while_the_address_is_exported(start, router):
     site = start(router)

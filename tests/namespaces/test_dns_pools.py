@@ -24,6 +24,11 @@ def farm(tmp_path):
 
 
 def test_bad_dns_costs_no_connection(farm):
+    check_failures_of_dns(farm, restarts=2)
+
+
+@pytest.mark.release  # CI restarts for two of the failures
+def test_a_restart_during_each_failure_of_dns_costs_no_connection(farm):
     check_failures_of_dns(farm)
 
 

@@ -4,10 +4,13 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from multiprocessing import get_context
 
+import pytest
 from lab.generated_pairs import dead_application, filtered_adverts, run_fault, wrong_peer
 from lab.site import doctor
 
 from keepalive_py.lab.namespace import Namespace, link
+
+pytestmark = pytest.mark.release  # a sample of a long run
 
 INSTANCE = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 7\nadvert_int 0.1\nversion 3\n%s\n}\n"
 

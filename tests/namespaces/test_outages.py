@@ -5,6 +5,8 @@ from lab.outages.__main__ import run
 from lab.outages.hangs import HANGS
 from lab.outages.things import THINGS
 
+pytestmark = pytest.mark.release  # a sample of a long run
+
 
 @pytest.mark.parametrize("title", ["192.0.2.1", "auth_hmac/key", "global_defs/notify_fifo_script"])
 def test_a_missing_thing_is_named_and_used_when_it_returns(title):

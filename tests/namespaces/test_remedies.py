@@ -31,6 +31,19 @@ from lab.site import service
 from keepalive_py.lab.waiting import equal, eventually
 
 
+# CI has other cases of these remedies.
+@pytest.mark.release(
+    only=[
+        "a rule that drops ICMP*",
+        "the policy FORWARD*",
+        "the policy of forward, with*",
+        "forwarding in a named namespace, by*",
+        "no IPv6 default*",
+        "NAT without a return route, on*",
+        "FULLNAT without a return route, on*",
+        "a hidden address",
+    ]
+)
 @pytest.mark.parametrize("name", names("nftables"))
 def test_the_printed_command_ends_the_problem_and_does_no_harm(tmp_path, name):
     check_remedy(tmp_path, name, "nftables")

@@ -8,6 +8,8 @@ from lab.transfers import open_halfway, reset
 
 from keepalive_py.dataplane.session_rules.syn_proxy import MAX_WAITING
 
+pytestmark = pytest.mark.release  # measures how soon something happens
+
 
 def test_clients_are_served_also_by_an_address_that_is_only_routed_to_the_node(tmp_path):
     with contextlib.closing(Chain(tmp_path, "nftables")) as chain:

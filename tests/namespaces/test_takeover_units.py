@@ -1,13 +1,11 @@
 """What scripts and units around keepalived notice of a takeover. keepalived itself is the control."""
 
 import json
-import os
 
 import pytest
 from lab.migrations.setups import TRACK, instance, tracked
 from lab.migrations.site import ETC, FILE, VIP, Site
 
-ALL = "KEEPALIVE_ALL_SETUPS" in os.environ
 FILES = "find /etc/systemd/system /run/systemd/system /usr/local/lib/systemd/system ! -type d | sort"
 MASTER = f"ip address show dev eth0 | grep {VIP}"
 # One line for each kind of thing that public check and notify scripts do.
@@ -220,7 +218,8 @@ STOPS = (
 )
 
 
-@pytest.mark.parametrize("stop", STOPS if ALL else STOPS[1:2])
+@pytest.mark.release(but=["pkill -9 keepalived"])
+@pytest.mark.parametrize("stop", STOPS)
 def test_a_daemon_that_its_script_has_ended_stays_off(node, stop):
     node.script("check", f"if rm /run/dead; then {stop}; fi")
     node.configure(tracked() + instance(100, TRACK))

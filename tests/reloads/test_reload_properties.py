@@ -7,6 +7,7 @@ import pytest
 from lab.reloads.command import require_properties
 
 
+@pytest.mark.release
 def test_keywords_are_added_changed_and_removed():
     """All scenes take eight minutes of CPU time, and are among the longer runs."""
     scenes = "^(services|shared 4)$"
@@ -17,10 +18,12 @@ def test_keywords_that_need_a_restart_are_refused():
     require_properties("restarts")
 
 
+@pytest.mark.release
 def test_random_pairs():
     require_properties("pairs", "8", "--members", "4")
 
 
+@pytest.mark.release
 @pytest.mark.parametrize("way", ["rollback", "rollout", "upgrade"])
 def test_the_other_ways_to_a_configuration(way):
     require_properties("pairs", "2", "--members", "2", "--way", way)

@@ -2,6 +2,7 @@
 
 import contextlib
 
+import pytest
 from lab.chain import VIP, ask, service
 from lab.limit_cases import *  # noqa: F403
 from lab.limit_cases import PATIENCE, count_places, fill, has_service_in, knock
@@ -70,6 +71,7 @@ def test_a_packet_shows_whether_the_kernel_frees_places(chain, monkeypatch):
     assert not has_table(DELETIONS_TABLE, str(chain.node.path))
 
 
+@pytest.mark.release  # CI has this with nftables
 def test_two_thousand_services_have_their_limits_after_a_restart(chain):
     ports = range(1000, 3000)
     limits = "max_connections 2", "max_connection_rate 100"

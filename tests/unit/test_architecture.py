@@ -118,6 +118,7 @@ def is_pure(path):
     return room(path) in PURE or bool(re.match(r'""".* Pure[.;]', path.read_text()))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "path", list(filter(is_pure, MODULES)), ids=lambda path: str(path.relative_to(PACKAGE))
 )
@@ -178,6 +179,7 @@ def started_processes(tree: ast.AST) -> list[str]:
     return found
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "path",
     [p for p in MODULES if room(p) not in MAY_START_IN and str(p.relative_to(PACKAGE)) not in MAY_START],
@@ -256,6 +258,7 @@ def test_the_rule_for_writing_finds(text: str) -> None:
     assert any(map(opens_for_writing, ast.walk(ast.parse(text))))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "path",
     [p for p in MODULES if room(p) not in WRITERS and p != PACKAGE / "system/atomic_write.py"],

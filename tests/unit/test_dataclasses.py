@@ -90,6 +90,7 @@ def test_values_can_be_sent_to_another_process() -> None:
     assert pickle.loads(pickle.dumps(Sent("a"))) == Sent("a")
 
 
+@pytest.mark.slow
 def test_a_configuration_test_imports_no_part_that_it_does_not_need(tmp_path: Any) -> None:
     config = tmp_path / "small.conf"
     config.write_text("virtual_server 192.0.2.1 80 {\n real_server 192.0.2.2 80 {\n TCP_CHECK {\n }\n }\n}\n")

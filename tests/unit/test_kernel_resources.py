@@ -5,6 +5,8 @@ import re
 from collections import defaultdict
 from pathlib import Path
 
+import pytest
+
 from keepalive_py import kernel_resources as ours
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.kernel.codecs.conntrack_changes import LABEL_MASK
@@ -39,6 +41,7 @@ def test_the_way_is_written_in_the_order_of_a_packet():
     assert sorted(PACKET_PATH, key=lambda stage: place(stage.hook)) == PACKET_PATH
 
 
+@pytest.mark.slow
 def test_no_other_file_has_a_hook_or_the_name_of_a_table():
     makes_hook = re.compile(r'\bHook\("(filter|nat|route)"')
     assert [path.name for path, text in SOURCES.items() if makes_hook.search(text)] == ["nft_trace.py"]
@@ -46,6 +49,7 @@ def test_no_other_file_has_a_hook_or_the_name_of_a_table():
     assert not [path for path, text in SOURCES.items() if re.search(f'"({names}) ?"', text)]
 
 
+@pytest.mark.slow
 def test_all_that_is_declared_is_used():
     used = set(re.findall(r"\bHooks\.(\w+)", "".join(SOURCES.values())))
     assert used == {name for name in vars(Hooks) if name.isupper()}

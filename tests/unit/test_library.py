@@ -32,6 +32,7 @@ def file(tmp_path):
     return tmp_path / "keepalived.conf"
 
 
+@pytest.mark.slow
 def test_the_examples(tmp_path):
     assert_examples_work(sys.executable, tmp_path)
 
@@ -115,6 +116,7 @@ def test_blocks_have_their_effective_settings_and_their_lines(file):
         configuration.virtual_server("shpo")
 
 
+@pytest.mark.slow
 def test_the_lines_of_a_template_are_its_own(file):
     template = file.with_name("lb.conf.j2")
     template.write_text("{# a\nb #}\n" + service(("10.0.0.1 80", "")))
@@ -133,6 +135,7 @@ async def next_of(events, kind):
     raise AssertionError(kinds)
 
 
+@pytest.mark.slow
 async def test_watched_checks_have_retries_and_a_quorum(file, scripted_server):
     server = await scripted_server("http")
     check = HTTP.replace("url", "retry 2\ndelay_before_retry 0.01\nlog_all_failures\nurl")
@@ -192,6 +195,7 @@ async def main():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_checks_in_a_program_log_nothing_and_leave_nothing_behind(file, tmp_path, loop):
     (tmp_path / "checks.py").write_text("def up(target):\n    print('noise')\n    return True\n")
@@ -220,6 +224,7 @@ async def test_each_check_has_a_result_also_if_it_cannot_run(file, scripted_serv
         await run_checks(load(file), server="127.0.0.8")
 
 
+@pytest.mark.slow
 async def test_cancelled_checks_end(file, scripted_server):
     server = await scripted_server("http")
     await server.hang()
@@ -252,6 +257,7 @@ async def test_refusals_and_the_drain_of_a_node(live_daemon, tmp_path):
     assert "no_server" in {problem.kind for problem in await daemon.problems()}
 
 
+@pytest.mark.slow
 async def test_a_server_of_many_services_gets_no_burst_of_checks(tmp_path):
     waiting, counts = set(), []
 

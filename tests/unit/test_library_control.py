@@ -72,6 +72,7 @@ async def fail_in_block(daemon, **more):
             raise ZeroDivisionError
 
 
+@pytest.mark.slow
 async def test_a_name_that_selects_nothing_is_an_error(start, daemon):
     await start()
     with pytest.raises(RequestRejected, match="did you mean `shop`"):
@@ -83,6 +84,7 @@ async def test_a_name_that_selects_nothing_is_an_error(start, daemon):
         await anext(daemon.events(kind="server_donw"))
 
 
+@pytest.mark.slow
 async def test_overrides(start, daemon, tmp_path):
     await start()
     await daemon.weight(A, 7)
@@ -96,6 +98,7 @@ async def test_overrides(start, daemon, tmp_path):
     assert B not in str(error.value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reason", [None, "deployment"])
 async def test_a_drain_ends_only_itself(start, daemon, reason):
     await start()
@@ -115,6 +118,7 @@ async def test_a_drain_ends_only_itself(start, daemon, reason):
     assert await weights(daemon) == [1, 1]
 
 
+@pytest.mark.slow
 async def test_a_block_that_succeeds_ends_the_drains_of_failed_ones(start, daemon):
     await start()
     for _ in range(3):
@@ -126,6 +130,7 @@ async def test_a_block_that_succeeds_ends_the_drains_of_failed_ones(start, daemo
     assert await weights(daemon) == [1, 1]
 
 
+@pytest.mark.slow
 async def test_a_block_leaves_the_drain_of_one_that_fails_meanwhile_and_of_an_operator(start, daemon):
     await start()
     with pytest.warns(OverrideWarning, match=f"keepalive-ctl undrain {A} --reason deployment"):
@@ -138,6 +143,7 @@ async def test_a_block_leaves_the_drain_of_one_that_fails_meanwhile_and_of_an_op
     assert await weights(daemon) == [0, 1]
 
 
+@pytest.mark.slow
 async def test_a_failed_block_does_not_renew_a_drain_that_an_operator_has_ended(start, daemon):
     await start()
 
@@ -151,6 +157,7 @@ async def test_a_failed_block_does_not_renew_a_drain_that_an_operator_has_ended(
     assert await weights(daemon) == [1, 1]
 
 
+@pytest.mark.slow
 async def test_undrain_warns_while_another_drain_stays(start, daemon):
     await start()
     await daemon.drain(A, service="shop", reason="job 101")
@@ -160,6 +167,7 @@ async def test_undrain_warns_while_another_drain_stays(start, daemon):
         await daemon.drain(A, reason="job 102")
 
 
+@pytest.mark.slow
 async def test_a_reason_that_ends_none_of_the_overrides_is_an_error(start, daemon):
     await start()
     await daemon.drain(A, reason="disk")
@@ -170,6 +178,7 @@ async def test_a_reason_that_ends_none_of_the_overrides_is_an_error(start, daemo
     assert await weights(daemon) == [1, 1]
 
 
+@pytest.mark.slow
 async def test_a_drain_outlasts_an_exception_and_a_cancellation(start, daemon):
     await start()
     with pytest.raises(ZeroDivisionError) as error:
@@ -193,6 +202,7 @@ async def test_a_drain_outlasts_an_exception_and_a_cancellation(start, daemon):
     await daemon.undrain(A, reason="drained by a program")
 
 
+@pytest.mark.slow
 async def test_only_checks_that_began_after_the_call_make_a_server_healthy(start, daemon):
     lb = await start()
     backend = lb.backend(f"{A}:80")
@@ -206,6 +216,7 @@ async def test_only_checks_that_began_after_the_call_make_a_server_healthy(start
         await daemon.wait_healthy(B)
 
 
+@pytest.mark.slow
 def test_a_server_is_not_healthy_while_one_of_its_checks_is_left_out(daemon, file, tmp_path):
     """The kit keeps such a check, so this needs the real daemon."""
     checks = [f"MISC_CHECK {{\nmisc_path {path}\n}}" for path in ("/bin/true", tmp_path / "absent")]
@@ -214,6 +225,7 @@ def test_a_server_is_not_healthy_while_one_of_its_checks_is_left_out(daemon, fil
         asyncio.run(daemon.wait_healthy(A))
 
 
+@pytest.mark.slow
 async def test_a_run_that_began_before_the_call_does_not_count(start, daemon):
     lb = await start(
         service((f"{A} 80", "HTTP_GET {\nurl {\npath /\n}\n}"), more="delay_loop 600\nwarmup 600")
@@ -226,6 +238,7 @@ async def test_a_run_that_began_before_the_call_does_not_count(start, daemon):
     assert backend.hits >= 2
 
 
+@pytest.mark.slow
 async def test_a_reload_reports_its_changes_or_its_refusal(start, daemon, file):
     await start()
     file.write_text(TEXT.replace("wrr", "rr"))
@@ -236,6 +249,7 @@ async def test_a_reload_reports_its_changes_or_its_refusal(start, daemon, file):
     assert await daemon.reload(confirm=True)
 
 
+@pytest.mark.slow
 async def test_a_reload_does_not_end_a_rollback_unless_confirmed(start, daemon, file, tmp_path):
     await start()
     file.write_text(TEXT.replace("wrr", "rr"))
@@ -254,6 +268,7 @@ async def test_a_reload_does_not_end_a_rollback_unless_confirmed(start, daemon, 
     assert (await weights(daemon), await daemon.holds()) == ([1, 3], [])
 
 
+@pytest.mark.slow
 async def test_events_continue_after_a_restart(start, daemon):
     lb = await start()
     async with contextlib.aclosing(daemon.events(kind="override_set")) as events, asyncio.timeout(60):
@@ -267,6 +282,7 @@ async def test_events_continue_after_a_restart(start, daemon):
         assert B in (await anext(events)).server
 
 
+@pytest.mark.slow
 async def test_a_program_gets_the_event_of_its_own_action(start, daemon):
     await start()
     await daemon.weight(B, 6)
@@ -276,6 +292,7 @@ async def test_a_program_gets_the_event_of_its_own_action(start, daemon):
     assert [event async for event in events] == []
 
 
+@pytest.mark.slow
 async def test_results_convert_to_json(start, daemon):
     await start()
     async with daemon.events() as events:
@@ -297,6 +314,7 @@ async def test_mistakes_in_an_address_are_explained_without_its_password(tmp_pat
         await Control(tmp_path / "absent").get("vrrp")
 
 
+@pytest.mark.slow
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("by_https", [False, True])
 async def test_a_whole_pool_is_deployed_at_once(start, tmp_path, unused_tcp_port, by_https):
@@ -324,6 +342,7 @@ def https_block(directory, port):
     return f"control {{\n{lines}\n}}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.needs("openssl")
 async def test_https_with_a_token(start, tmp_path, unused_tcp_port):
     await start(https_block(tmp_path, unused_tcp_port) + TEXT)
@@ -346,6 +365,7 @@ async def test_https_with_a_token(start, tmp_path, unused_tcp_port):
         Control("http://lb1.test:9443", token=TOKEN)
 
 
+@pytest.mark.slow
 async def test_a_full_backlog_is_waited_for(tmp_path):
     path = str(tmp_path / "control")
     with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as first:
@@ -356,6 +376,7 @@ async def test_a_full_backlog_is_waited_for(tmp_path):
             await Control(path, timeout=0.5).status()
 
 
+@pytest.mark.slow
 def test_no_client_leaves_a_socket_open_or_is_bound_to_a_loop(file, daemon, tmp_path):
     file.write_text(service((f"{B} 80", "")))
     with checks_only(tmp_path, "--control=control"), warnings.catch_warnings(record=True) as seen:
@@ -371,6 +392,7 @@ def test_no_client_leaves_a_socket_open_or_is_bound_to_a_loop(file, daemon, tmp_
     assert seen == []
 
 
+@pytest.mark.slow
 def test_a_daemon_with_checks_only_is_found(file, tmp_path, monkeypatch):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     file.write_text(service((f"{B} 80", "")))
@@ -378,6 +400,7 @@ def test_a_daemon_with_checks_only_is_found(file, tmp_path, monkeypatch):
         assert asyncio.run(weights(Control(checks_only=True))) == [1]
 
 
+@pytest.mark.slow
 def test_the_commands_do_not_import_aiohttp():
     program = "import sys; from keepalive_py.cli import ctl; ctl.argument_parser('config')\n"
     program += "print('aiohttp' in sys.modules)"

@@ -36,6 +36,7 @@ def test_an_invalid_address_is_refused(text: str) -> None:
         parse_address(text)
 
 
+@pytest.mark.slow
 def test_known_hashes_are_computed_again_in_another_process() -> None:
     key = ServiceKey(Family.INET, Protocol.TCP, Endpoint(parse_address("192.0.2.1"), 80))
     program = """

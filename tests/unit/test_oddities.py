@@ -83,6 +83,7 @@ def test_an_escaped_mark_of_comments_is_a_character_everywhere() -> None:
     assert found.config.virtual_servers[0].virtualhost == "c#d"
 
 
+@pytest.mark.slow
 def test_a_large_ipv6_range_is_cut_and_told() -> None:
     group = "virtual_server_group g {\n2001:db8::/96 80\n}\n"
     found = read(group + service("real_server fd00::1 80 {\n}", head="group g"))

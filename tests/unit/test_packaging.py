@@ -33,6 +33,7 @@ def test_the_pins_meet_the_requirements():
         assert [each for each in required if pins.get(each.name, "0") not in each.specifier] == []
 
 
+@pytest.mark.slow
 @pytest.mark.needs("apt-get")
 @pytest.mark.parametrize("has_pin", [True, False])
 def test_installing_keepalived_leaves_the_package_of_links(tmp_path, has_pin):

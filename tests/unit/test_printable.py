@@ -35,6 +35,7 @@ def test_control_characters_are_escaped(text: str, shown: str) -> None:
     assert printable(text) == shown
 
 
+@pytest.mark.sampled
 @given(st.text(st.characters(exclude_characters='"\\')))
 def test_a_text_is_one_printable_line_and_the_same_in_json(text: str) -> None:
     shown = printable(text, limit=None)

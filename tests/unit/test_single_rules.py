@@ -18,6 +18,7 @@ HOMES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("home", HOMES)
 def test_no_other_module_has_the_rule(home):
     found = {

@@ -34,6 +34,7 @@ def test_this_process_has_no_way_out():
         sock.connect(("192.0.2.1", 9))
 
 
+@pytest.mark.slow
 def test_the_guard_fails_a_run_even_if_the_error_is_caught(tmp_path):
     text = """
 import socket, pytest
@@ -49,6 +50,7 @@ def test_it():
     assert "a send to 192.0.2.1 by unit/test_it.py" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("suite", "environment", "status", "words"),
     [
@@ -65,6 +67,7 @@ def test_what_cannot_run_fails_unless_it_is_left_out(tmp_path, suite, environmen
     assert words in done.stdout
 
 
+@pytest.mark.slow
 def test_a_stall_is_recorded_for_the_test_that_it_hit(tmp_path):
     text = """
 import os, time

@@ -64,6 +64,7 @@ def module(kernel: machine.Kernel, name: str, place: Path) -> Path:
     return place / name
 
 
+@pytest.mark.release  # CI has the present kernel and the last release
 @pytest.mark.parametrize("series", SERIES)
 def test_client_address_is_inserted_and_read(series: str, results: dict[str, dict[str, Any]]) -> None:
     result = results[series]

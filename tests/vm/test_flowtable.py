@@ -5,6 +5,10 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
+pytestmark = pytest.mark.release  # takes minutes, and CI has nothing like it
+
 HERE = Path(__file__).parent
 
 

@@ -16,6 +16,8 @@ from lab import machine
 
 from keepalive_py import control
 
+pytestmark = pytest.mark.release  # takes minutes, and CI has nothing like it
+
 HERE = Path(__file__).parent
 LIMIT = 400.0  # seconds; some 60 where the machine is idle
 IMPORTS = machine.PROGRAM_MODULES

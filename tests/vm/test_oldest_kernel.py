@@ -8,7 +8,10 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
 from lab import machine
+
+pytestmark = pytest.mark.release  # CI has the present kernel and the last release
 
 HERE = Path(__file__).parent
 DEMO = HERE.parents[1] / "examples/demo"

@@ -1,8 +1,7 @@
 """keepalive-py and keepalived do the same as two keepaliveds, in each scenario.
 
 Both nodes go through the same steps. After each one, these are compared: the lines of the FIFO, the calls of
-the notify script, the addresses and the routes. Some scenarios run with one mixed pair each;
-KEEPALIVE_ALL_PAIRS=1 runs all scenarios with all pairs. KEEPALIVED=PATH runs another keepalived: `auth_hmac`
+the notify script, the addresses and the routes. KEEPALIVED=PATH runs another keepalived: `auth_hmac`
 needs 2.4.
 """
 
@@ -25,18 +24,19 @@ from keepalive_py.lab.namespace import Namespace
 
 HAS_KEEPALIVED = shutil.which(Keepalived.program) is not None
 LACKING = "" if HAS_KEEPALIVED and os.geteuid() == 0 else "lacking: keepalived, and to be root"
-ALL_PAIRS = os.environ.get("KEEPALIVE_ALL_PAIRS") == "1"
 MAX_PARALLEL = int(os.environ.get("MAX_PARALLEL", "12"))
 
 pytestmark = pytest.mark.skipif(bool(LACKING), reason=LACKING)
 
 PAIRS = ("keepalive-py, keepalived", "keepalived, keepalive-py", "keepalive-py, keepalive-py")
 KEEPALIVEDS = "keepalived, keepalived"
-# In CI, with one mixed pair each.
-QUICK = (
-    "plain", "AH", "PASS", "unicast", "version 3", "IPv6", "0.1 s", "VMAC", "priority 255", "sync group",
-    "255 instances", "1000 addresses", "reload", "script with weight", "link", "script of a group",
-)  # fmt: skip
+# Their timers are a second or more.
+IN_CI = [
+    f"{name}-{PAIRS[number % 2]}"
+    for number, name in enumerate(
+        ("PASS", "unicast", "VMAC", "nopreempt", "link of a group", "script with weight", "reload")
+    )
+]
 KNOWS_HMAC = HAS_KEEPALIVED and Keepalived.version() >= (2, 4)
 CASES = [
     (name, pair)
@@ -44,8 +44,6 @@ CASES = [
     for pair in PAIRS
     if name != "mistake" and (KNOWS_HMAC or not name.startswith("HMAC"))
 ]
-if not ALL_PAIRS:
-    CASES = [(name, PAIRS[number % 2]) for number, name in enumerate(QUICK)]
 Result = list[tuple[str, Record, Record]]
 
 
@@ -107,12 +105,14 @@ def runs(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactor
     preload.close()
 
 
+@pytest.mark.release(but=IN_CI)
 @pytest.mark.parametrize(("name", "pair"), CASES)
 def test_a_pair_does_what_two_keepaliveds_do(name: str, pair: str, runs: Runs) -> None:
     differences = compare(runs.get(name, KEEPALIVEDS), runs.get(name, pair))
     assert not differences, "\n".join(differences)
 
 
+@pytest.mark.release  # its adverts are 0.2 s apart
 @pytest.mark.parametrize(("name", "pair"), [("mistake", "keepalive-py, keepalived")])
 def test_a_mistake_in_a_reload_changes_nothing(name: str, pair: str, runs: Runs) -> None:
     """Keepalived ends, and leaves its address on both nodes."""

@@ -2,7 +2,7 @@
 
 The real pair plays a scenario. Then the simulated pair gets the same files and the same actions at the same
 times. Compared are each change of state with its priority and time, the calls of the notify script, and the
-addresses after each step. KEEPALIVE_ALL_PAIRS=1 runs all scenarios.
+addresses after each step.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ from keepalive_py.cli.takeover.programs import children
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.testing import run_pair
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
+pytestmark = [
+    pytest.mark.release,  # compares times to half a second
+    pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root"),
+]
 
 TOLERANCE = 0.5  # s, half an advert interval: real processes start, wake and run scripts late
 # An action just before an advert or a run of a script has its effect one interval earlier than just after it.
@@ -84,8 +87,6 @@ ALL = {
         lambda priority: PROCESS + instance("track_process {\n web\n}")(priority), end_process
     ),
 }
-QUICK = ("unicast", "link of a VMAC", "script with weight", "reload", "split", "drain", "process")
-NAMES = list(ALL) if os.environ.get("KEEPALIVE_ALL_PAIRS") == "1" else QUICK
 # Their takeovers keep a processor busy, and hold the kernel's lock of addresses, which all namespaces share.
 LARGE = ("100 instances", "255 instances", "100 addresses", "1000 addresses")
 
@@ -327,7 +328,7 @@ def real_runs(request, tmp_path_factory):
         yield lambda name: stalls.results(runs.pop(name, None) or start(name))[0]
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", ALL)
 def test_the_simulated_pair_does_what_the_real_one_does(real_runs, name):
     actions, real = real_runs(name)
     runs = [asyncio.run(play_simulated(actions, shift)) for shift in SHIFTS]

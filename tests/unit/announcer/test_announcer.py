@@ -60,6 +60,7 @@ def announcer(lb: Daemon):  # type: ignore[no-untyped-def]
     return work
 
 
+@pytest.mark.slow
 async def test_a_withheld_or_damped_address_is_a_problem(lb):
     async def problems(*, carrier, after):
         for name in ("eth1", "eth2"):
@@ -117,6 +118,7 @@ async def test_a_drain_lasts_while_connections_come(lb: Daemon) -> None:
     await lb.expect_announced()
 
 
+@pytest.mark.slow
 async def test_a_drain_ends_when_its_time_is_over(lb: Daemon) -> None:
     lb.announcer._node.drains.change(ALL, Drain(by="test"))
     for number in range(1, 30):
@@ -128,6 +130,7 @@ async def test_a_drain_ends_when_its_time_is_over(lb: Daemon) -> None:
     await lb.expect_announced()
 
 
+@pytest.mark.slow
 async def test_an_internal_error_does_not_end_the_polling(
     mock_daemon: StartDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -156,6 +159,7 @@ async def test_an_internal_error_does_not_end_the_polling(
     assert announcer(lb).routing.sessions["up1"].established
 
 
+@pytest.mark.slow
 async def test_changing_errors_of_a_routing_daemon_are_logged_once(
     mock_daemon: StartDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -179,6 +183,7 @@ async def test_changing_errors_of_a_routing_daemon_are_logged_once(
     assert sum("garbage" in line for line in said) == 1
 
 
+@pytest.mark.slow
 async def test_an_internal_error_during_a_withdrawal_does_not_stop_a_reload(
     mock_daemon: StartDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -199,6 +204,7 @@ async def test_an_internal_error_during_a_withdrawal_does_not_stop_a_reload(
     await lb.expect_announced("192.0.2.11")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("exports", "is_unconfirmed"),
     [

@@ -54,6 +54,7 @@ async def problems_after(lb, seconds):
     return [(each.kind, each.where) for each in lb.announcer.problems()]
 
 
+@pytest.mark.slow
 async def test_only_the_loss_of_a_session_that_had_our_routes_is_a_problem(mock_daemon, states, tmp_path):
     lb = await mock_daemon(CONFIG.replace("DIRECTORY", f"{tmp_path}/frr"))
     assert await problems_after(lb, 20) == []
@@ -68,6 +69,7 @@ async def test_only_the_loss_of_a_session_that_had_our_routes_is_a_problem(mock_
     assert await problems_after(lb, 20) == []
 
 
+@pytest.mark.slow
 async def test_an_unnumbered_session_is_known_by_its_interface(mock_daemon, states, tmp_path):
     lb = await mock_daemon(CONFIG.replace("DIRECTORY", f"{tmp_path}/frr"))
     await lb.advance(10)
@@ -109,6 +111,7 @@ async def routing_problems(lb):
     return [each for each in await problems_after(lb, 20) if each[0] != "uplink_not_up"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", ["", UPLINKS, PEERS])
 async def test_a_collector_does_not_hide_that_the_switch_gets_nothing(mock_daemon, sent, tmp_path, lines):
     lb = await mock_daemon(config_with(lines, tmp_path))
@@ -118,6 +121,7 @@ async def test_a_collector_does_not_hide_that_the_switch_gets_nothing(mock_daemo
     assert lb.announcer.task.routing.is_unconfirmed(VIP) is bool(lines)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [UPLINKS, PEERS])
 async def test_the_loss_of_a_collector_is_no_problem(mock_daemon, sent, tmp_path, lines):
     lb = await mock_daemon(config_with(lines, tmp_path))
@@ -127,6 +131,7 @@ async def test_the_loss_of_a_collector_is_no_problem(mock_daemon, sent, tmp_path
     assert [each["is_needed"] for each in lb.announcer.status()["sessions"].values()] == [True, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", ["", UPLINKS, PEERS])
 async def test_a_collector_needs_no_lowered_route(mock_daemon, sent, tmp_path, lines):
     lb = await mock_daemon(config_with(lines, tmp_path))
@@ -137,6 +142,7 @@ async def test_a_collector_needs_no_lowered_route(mock_daemon, sent, tmp_path, l
     assert await routing_problems(lb) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", ["", UPLINKS])
 async def test_each_prefix_may_have_its_own_sessions(mock_daemon, sent, tmp_path, lines):
     sent["other"] = {INNER: Preference()}
@@ -147,6 +153,7 @@ async def test_each_prefix_may_have_its_own_sessions(mock_daemon, sent, tmp_path
     assert await routing_problems(lb) == [("bgp_session_down", "peer 10.0.9.1")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("route", "is_unconfirmed"), [("0.0.0.0/0", True), ("192.0.0.0/8", True), ("192.0.2.0/24", False)]
 )

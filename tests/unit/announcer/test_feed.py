@@ -108,6 +108,7 @@ async def test_exabgp_loses_the_routes_of_an_earlier_feed(start):
     assert out.getvalue().splitlines()[2:] == ["withdraw route 192.0.2.2/32 next-hop self"]
 
 
+@pytest.mark.slow
 async def test_an_interrupted_dump_is_repeated_and_withdraws_nothing(monkeypatch):
     dumps = [{A: False}, None, None, {A: True}]
 

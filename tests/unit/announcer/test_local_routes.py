@@ -68,6 +68,7 @@ def test_a_local_route_of_an_earlier_file_should_not_be_exported():
     assert announcement.exports([earlier, foreign]) == {A: True, OWN: True, RANGE: True, earlier: False}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_drained", [False, True])
 async def test_a_stop_that_keeps_the_table_keeps_them_only_with_an_address(mock_daemon, tmp_path, is_drained):
     lb = await mock_daemon(CONFIG.format(directory=tmp_path))
@@ -79,6 +80,7 @@ async def test_a_stop_that_keeps_the_table_keeps_them_only_with_an_address(mock_
     assert lb.network.links()["kalocal"].up is not is_drained
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("daemon", ["bird", "frr", "gobgp", "exabgp"])
 def test_a_node_without_services_renders_the_file_that_it_will_need(daemon):
     def rendered(text):
@@ -111,6 +113,7 @@ def test_any_routes_that_cover_the_addresses_will_do(routes, wrong):
     assert [str(route) for route in wanted if wanted[route] != (route in exported)] == wrong.split()
 
 
+@pytest.mark.slow
 async def test_a_node_may_not_stop_while_the_range_is_not_exported(mock_daemon, tmp_path, monkeypatch):
     exported = {A, OWN}
 
@@ -159,6 +162,7 @@ async def has_local_routes(lb):
     return lb.network.links()["kalocal"].up
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("line", ["check_via_service", "check_from_local_address", "bindto 10.200.1.3"])
 @pytest.mark.parametrize("host", ["10.3.0.2", "10.3.0.11"])
 async def test_checks_keep_the_routes_that_they_need_unless_the_node_is_cut_off(
@@ -177,6 +181,7 @@ async def test_checks_keep_the_routes_that_they_need_unless_the_node_is_cut_off(
     assert not lb.network.links()["kalocal"].up
 
 
+@pytest.mark.slow
 async def test_checks_from_the_own_address_keep_no_routes(mock_daemon, tmp_path, answering):
     lb = await mock_daemon(CONFIG.format(directory=tmp_path))
     assert await has_local_routes(lb)

@@ -156,6 +156,7 @@ def test_addresses_of_another_boot_are_not_ours(
 WANTED = st.dictionaries(st.sampled_from([A, B]), st.sampled_from(list(NAMES)))
 
 
+@pytest.mark.sampled
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 @given(st.booleans(), st.lists(WANTED, min_size=1, max_size=5), st.integers(0, 8))
 def test_a_crash_at_any_point_leaks_nothing(

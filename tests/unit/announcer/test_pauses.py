@@ -25,6 +25,7 @@ virtual_server 192.0.2.10 80 {
 """
 
 
+@pytest.mark.slow
 async def test_a_check_that_never_runs_causes_no_extra_evaluations(
     mock_daemon: StartDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:

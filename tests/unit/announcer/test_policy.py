@@ -124,6 +124,7 @@ SIGHTS = st.builds(VipObservation, st.sampled_from(Tristate), st.booleans(), st.
 TIMES = st.floats(0, 30, allow_nan=False)
 
 
+@pytest.mark.sampled
 @given(st.sampled_from(VipState), st.lists(st.tuples(TIMES, SIGHTS), max_size=30))
 def test_properties(start: VipState, script: list[tuple[float, VipObservation]]) -> None:
     policy, now = new(start, Timing(half_life=30)), 0.0
@@ -143,6 +144,7 @@ def test_properties(start: VipState, script: list[tuple[float, VipObservation]])
             assert policy.state is not ANNOUNCED
 
 
+@pytest.mark.sampled
 @given(st.lists(st.tuples(TIMES, SIGHTS), max_size=30))
 def test_nothing_moves_before_the_deadline(script: list[tuple[float, VipObservation]]) -> None:
     """With the same sight again, so that a daemon may sleep until then."""

@@ -24,6 +24,7 @@ bgp_announcer {{
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "is_direct"), [("", False), ("neighbour 10.0.1.1", True)])
 def test_a_switch_whose_bfd_the_node_would_miss_has_a_note(tmp_path, capsys, line, is_direct):
     file = tmp_path / "keepalived.conf"

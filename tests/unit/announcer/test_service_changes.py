@@ -44,6 +44,7 @@ async def with_unready_port(mock_daemon, new_service, lines=""):
     return lb
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "new_service",
     [
@@ -65,6 +66,7 @@ async def test_a_new_port_that_is_not_ready_moves_nothing_even_after_a_restart(m
     assert "vip_last_resort" not in moves(lb)
 
 
+@pytest.mark.slow
 async def test_a_new_port_counts_after_it_has_worked_once(mock_daemon):
     lb = await with_unready_port(mock_daemon, service(443))
     await lb.advance(10)
@@ -74,17 +76,20 @@ async def test_a_new_port_counts_after_it_has_worked_once(mock_daemon):
     assert await state_after(lb, 5) == "last_resort"
 
 
+@pytest.mark.slow
 async def test_a_new_port_does_not_keep_an_address_whose_other_ports_fail(mock_daemon):
     lb = await with_unready_port(mock_daemon, service(443))
     lb.fail(WEB)
     assert await state_after(lb, 5) == "not_announced"
 
 
+@pytest.mark.slow
 async def test_rule_all_counts_a_new_port_at_once(mock_daemon):
     lb = await with_unready_port(mock_daemon, service(443), "rule all")
     assert await state_after(lb, 5) == "not_announced"
 
 
+@pytest.mark.slow
 async def test_a_port_that_is_named_before_it_is_configured_does_not_count(mock_daemon):
     lb = await mock_daemon(announcer() + service(80))
     await lb.advance(5)
@@ -92,6 +97,7 @@ async def test_a_port_that_is_named_before_it_is_configured_does_not_count(mock_
     assert await state_after(lb, 5) == "announced"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", ["", "rule any", "rule at_least 1", "rule all"])
 async def test_a_start_waits_for_all_first_checks(mock_daemon, lines):
     slow = service(443, "TCP_CHECK {\nwarmup 40\ndelay_loop 40\n}", lines="name other")
@@ -105,11 +111,13 @@ async def test_a_start_waits_for_all_first_checks(mock_daemon, lines):
     assert await state_after(lb, 3) == "announced"
 
 
+@pytest.mark.slow
 async def test_a_start_does_not_wait_long_for_a_pool_without_servers(mock_daemon):
     lb = await mock_daemon(announcer("rule any") + service(80) + service(443, pool=EMPTY_POOL))
     assert await state_after(lb, 10) == "announced"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("boot", "expected"), [("first", "announced"), ("second", "not_announced")])
 async def test_after_a_boot_saved_health_announces_nothing(
     mock_daemon, monkeypatch, tmp_path, boot, expected
@@ -153,6 +161,7 @@ async def test_a_shared_address_without_a_rule_gets_a_note(mock_daemon, lines, p
     assert (f"note: VIP {VIP}: has several services" in out.getvalue()) == asks
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("boot", "expected"), [("first", "announced"), ("second", "not_announced")])
 async def test_an_address_that_the_host_adds_at_its_boot_waits_for_the_checks(
     mock_daemon, monkeypatch, tmp_path, boot, expected

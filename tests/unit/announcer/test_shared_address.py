@@ -27,6 +27,7 @@ async def state_after(lb, seconds=7):
     return lb.announcer.status()["vips"][VIP]["state"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lines", "names", "expected", "needs_choice"),
     [
@@ -57,6 +58,7 @@ async def test_one_port_fails_and_then_both(mock_daemon, lines, names, expected,
     assert await state_after(lb) == "announced"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", [RENDERED, RENDERED + "rule any", ""])
 async def test_restarts_of_an_application_cause_no_damping(mock_daemon, lines):
     lb = await mock_daemon(config(lines))
@@ -136,6 +138,7 @@ async def with_adopted_address(mock_daemon):
     return lb
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_moved", [False, True])
 @pytest.mark.parametrize(
     "text",
@@ -157,6 +160,7 @@ async def test_the_host_gets_its_address_back_if_the_announcer_lets_go_of_it(moc
     assert lb.network.links_with(VIP) == {"lo"}
 
 
+@pytest.mark.slow
 async def test_an_adopted_address_follows_a_change_of_the_interface(mock_daemon):
     lb = await with_adopted_address(mock_daemon)
     await lb.reload(config())
@@ -173,6 +177,7 @@ async def test_a_withdrawn_address_on_another_interface_is_a_problem(mock_daemon
     assert problem.evidence.endswith(f"{VIP} is also on lo")
 
 
+@pytest.mark.slow
 async def test_a_script_that_keeps_adding_a_drained_address_is_a_problem(mock_daemon):
     lb = await mock_daemon(config("interface lo\nrule any"))
     await lb.drain()

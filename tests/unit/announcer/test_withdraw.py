@@ -85,6 +85,7 @@ def settings(unit: str) -> dict[str, Any]:
     return dict(line.split("=", 1) for line in lines if "=" in line and not line.startswith("#"))
 
 
+@pytest.mark.slow
 def test_the_units_call_what_there_is() -> None:
     daemon, withdrawal = (settings(f"keepalive-py{more}.service") for more in ("", "-withdraw"))
     assert daemon["OnFailure"] == "keepalive-py-withdraw.service"

@@ -65,6 +65,7 @@ async def play(mock_daemon, seed):
     return seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", HISTORIES)
 async def test_no_change_needs_the_safety_net(mock_daemon, monkeypatch, seed):
     monkeypatch.setattr(work_queue, "ROUTINE_COUNT", len(NUMBERS))
@@ -76,6 +77,7 @@ async def test_no_change_needs_the_safety_net(mock_daemon, monkeypatch, seed):
     assert await play(mock_daemon, seed) == expected
 
 
+@pytest.mark.slow
 async def test_a_reload_and_a_failure_have_only_their_own_address_evaluated(mock_daemon, monkeypatch):
     monkeypatch.setattr(work_queue, "ROUTINE_COUNT", 0)
     lb = await mock_daemon(CONFIG)

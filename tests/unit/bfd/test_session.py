@@ -327,6 +327,7 @@ def test_two_sessions_stay_up_through_a_change_of_intervals() -> None:
 # Property tests.
 
 
+@pytest.mark.sampled
 @given(st.integers(0, 2**32), st.floats(0.0, 0.3), st.floats(0.0001, 0.004))
 def test_sessions_come_up_over_a_wire_that_loses_packets(seed: int, loss: float, delay: float) -> None:
     random = Random(seed)
@@ -338,6 +339,7 @@ def test_sessions_come_up_over_a_wire_that_loses_packets(seed: int, loss: float,
     assert all(end.up for end in ends)
 
 
+@pytest.mark.sampled
 @given(
     st.lists(st.tuples(st.floats(0, 2), st.sampled_from(State), st.booleans(), st.booleans()), max_size=30)
 )

@@ -107,6 +107,7 @@ def make(loop: HandDriven) -> Iterator[Callable[..., End]]:
 Make = Callable[..., End]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("multihop", [False, True])
 def test_two_speakers_come_up_and_say_so_once(loop: HandDriven, make: Make, multihop: bool) -> None:
     ends = (
@@ -128,6 +129,7 @@ def test_ipv6_works_as_well(loop: HandDriven) -> None:
     assert runner.discarded == 0
 
 
+@pytest.mark.slow
 def test_a_neighbor_that_stops_is_reported_at_once(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)
@@ -149,6 +151,7 @@ def test_a_neighbour_that_dies_is_noticed_in_the_detection_time(loop: HandDriven
     assert end.reports == [UP, LOST]
 
 
+@pytest.mark.slow
 def test_packets_that_waited_while_we_were_busy_keep_the_session(loop: HandDriven, make: Make) -> None:
     end, _other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)
@@ -170,6 +173,7 @@ def test_a_new_session_is_given_time_before_it_is_down(loop: HandDriven, make: M
     assert end.reports == [NO_SESSION]
 
 
+@pytest.mark.slow
 def test_a_session_that_comes_up_late_is_reported_as_up(loop: HandDriven, make: Make) -> None:
     end = make("127.0.7.1", "127.0.7.2")
     loop.run(10.0)
@@ -260,6 +264,7 @@ def test_a_flood_does_not_keep_us_from_sending(loop: HandDriven, make: Make) -> 
     assert end.speaker.runners["peer"].received == BATCH
 
 
+@pytest.mark.slow
 def test_a_flood_hides_a_dead_neighbour_only_for_a_moment(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)
@@ -278,6 +283,7 @@ def test_a_flood_hides_a_dead_neighbour_only_for_a_moment(loop: HandDriven, make
         assert end.reports == reports
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_neighbour_alive", [True, False])
 def test_a_session_that_our_own_pause_has_ended_gets_time_to_return(
     loop: HandDriven, make: Make, is_neighbour_alive: bool
@@ -311,6 +317,7 @@ def forge(end: End) -> None:
             send_from("127.0.7.2", Control(state=state, my_discriminator=mine, your_discriminator=yours))
 
 
+@pytest.mark.slow
 def test_the_kernel_drops_forged_packets_while_a_session_is_up(loop: HandDriven, make: Make) -> None:
     end, _other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)
@@ -320,6 +327,7 @@ def test_the_kernel_drops_forged_packets_while_a_session_is_up(loop: HandDriven,
     assert end.reports == [UP]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_filter")
 def test_forged_packets_do_not_end_a_session(loop: HandDriven, make: Make) -> None:
     end, _other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
@@ -353,12 +361,14 @@ SHA1 = {
 FAST = {"min_tx": 0.1, "min_rx": 0.1, "multiplier": 3}
 
 
+@pytest.mark.slow
 def test_two_speakers_with_one_password_come_up(loop: HandDriven, make: Make) -> None:
     ends = make("127.0.7.1", "127.0.7.2", **SHA1), make("127.0.7.2", "127.0.7.1", **SHA1)
     loop.run(10.0)
     assert [end.reports for end in ends] == [[UP], [UP]]
 
 
+@pytest.mark.slow
 def test_no_packet_without_the_password_ends_a_session(loop: HandDriven, make: Make) -> None:
     end, _other = make("127.0.7.1", "127.0.7.2", **SHA1), make("127.0.7.2", "127.0.7.1", **SHA1)
     loop.run(5.0)
@@ -397,6 +407,7 @@ def test_a_wrong_password_is_named_when_the_session_does_not_come_up(loop: HandD
     assert end.reports == [Failed(Reason.PEER_DOWN, why)]
 
 
+@pytest.mark.slow
 def test_a_reload_takes_over_new_passwords(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2", **SHA1), make("127.0.7.2", "127.0.7.1", **SHA1)
     loop.run(5.0)
@@ -424,6 +435,7 @@ def test_packets_leave_as_the_rfc_wants_them(loop: HandDriven, make: Make) -> No
 # Reload.
 
 
+@pytest.mark.slow
 def test_other_intervals_keep_the_session(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)
@@ -435,6 +447,7 @@ def test_other_intervals_keep_the_session(loop: HandDriven, make: Make) -> None:
     assert (remote.desired_min_tx, remote.multiplier) == (200_000, 9)
 
 
+@pytest.mark.slow
 def test_another_name_or_ttl_is_the_same_session(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1", max_hops=1)
     loop.run(5.0)
@@ -444,6 +457,7 @@ def test_another_name_or_ttl_is_the_same_session(loop: HandDriven, make: Make) -
     assert end.speaker.runners["new"].socket.getsockopt(socket.IPPROTO_IP, socket.IP_TTL) == 254
 
 
+@pytest.mark.slow
 def test_another_neighbour_is_another_session(loop: HandDriven, make: Make) -> None:
     end, other = make("127.0.7.1", "127.0.7.2"), make("127.0.7.2", "127.0.7.1")
     loop.run(5.0)
@@ -453,6 +467,7 @@ def test_another_neighbour_is_another_session(loop: HandDriven, make: Make) -> N
     assert other.reports == [UP, TOLD]
 
 
+@pytest.mark.slow
 def test_two_sessions_with_one_neighbour_from_two_addresses_are_two(loop: HandDriven, make: Make) -> None:
     ours = make("127.0.5.1", "127.0.5.9")
     second = BfdInstance(name="second", neighbor=ip_address("127.0.5.9"), source=ip_address("127.0.5.2"))
@@ -476,6 +491,7 @@ def test_an_instance_that_is_gone_leaves_nothing_behind(loop: HandDriven, make: 
 # Our own trouble.
 
 
+@pytest.mark.slow
 def test_sockets_that_cannot_be_opened_move_no_server_and_are_tried_again(
     loop: HandDriven, make: Make
 ) -> None:

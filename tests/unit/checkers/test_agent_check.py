@@ -63,6 +63,7 @@ def test_a_server_without_weight_gets_none() -> None:
     assert evaluate("50%", 0) == Passed("50%", weight=0)
 
 
+@pytest.mark.sampled
 @given(line=st.text(), weight=st.integers(0, 2**31 - 1))
 def test_any_line_is_a_verdict_or_nothing_and_a_weight_fits_the_kernel(line: str, weight: int) -> None:
     verdict = evaluate(line, weight)

@@ -90,6 +90,7 @@ def test_the_commands_install_what_the_extras_name():
         assert setup["options.extras_require"][extra].split() == list(requirements.values())
 
 
+@pytest.mark.slow
 def test_a_daemon_without_these_checks_imports_none_of_them():
     code = "import sys, keepalive_py.daemon.assembly; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()
@@ -205,6 +206,7 @@ async def test_the_kit_scripts_each_kind(lines, mock_daemon, live_daemon, virtua
 # `checks try`.
 
 
+@pytest.mark.slow
 async def test_try_runs_all_urls_and_tells_the_result_by_its_status(scripted_server, tmp_path):
     server, file = await scripted_server("http"), tmp_path / "c"
     file.write_text(text_of("HTTP_GET", "url {\npath /a\n}", "url {\npath /b\n}", port=server.port))

@@ -72,6 +72,7 @@ def test_an_error_code_is_a_failure_at_once(rcode: int) -> None:
     assert verdict_after(probe, answer(identifier, rcode)) == failed
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=11))
 def test_short_packets_are_passed_over(packet: bytes) -> None:
     probe = dns_check(CHECK, NextQuery(CHECK))

@@ -38,6 +38,7 @@ def test_the_value_is_the_leading_c_integer_of_the_first_line(content: bytes, va
     assert value_of(content) == value
 
 
+@pytest.mark.sampled
 @given(INT32, st.sampled_from(["{}", "{:#x}", "0{:o}"]))
 def test_every_spelling_of_a_number_reads_the_same(number: int, spelling: str) -> None:
     text = ("-" if number < 0 else "") + spelling.format(abs(number))

@@ -57,6 +57,7 @@ def outcome(check, memory, pieces):
         return stop.value, operations
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
 def test_verdicts_equal_those_without_a_memory(seed, monkeypatch):
     dice, known, recognized = random.Random(seed), GoodReplies(), 0

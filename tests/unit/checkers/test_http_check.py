@@ -72,6 +72,7 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
 PIECE_SIZE = 60_000
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("head", "line"),
     [
@@ -288,6 +289,7 @@ def test_a_match_that_cannot_be_kept_is_a_failure_that_says_so():
     assert found == Failed(Reason.REGEX, "a match would be longer than 1 MB")
 
 
+@pytest.mark.sampled
 @given(
     st.sampled_from(
         ["ab", "^a", "b$", r"\bab\b", "a.*b", "(?<=a)b", "a(?!b)", "a+\n+b", "é+b", "(?<!a)b", "a{3}"]

@@ -96,6 +96,7 @@ def test_a_search_that_times_out_leaves_the_pattern_as_it_was() -> None:
     assert pattern.search(b"a" * 15 + b"b" + b"a" * 15, 0, None, 1.0)
 
 
+@pytest.mark.sampled
 @given(st.text(max_size=30), st.sets(st.sampled_from(sorted(OPTIONS))), st.binary(max_size=20))
 def test_any_text_is_a_pattern_or_is_refused(pattern: str, options: set[str], body: bytes) -> None:
     try:

@@ -7,6 +7,7 @@ import pytest
 from keepalive_py.cli.client import Client, NotAnswered
 
 
+@pytest.mark.slow
 def test_a_full_backlog_is_waited_for(tmp_path):
     path = str(tmp_path / "control")
     with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as first:

@@ -23,6 +23,7 @@ def home(monkeypatch):
         yield Path(directory)
 
 
+@pytest.mark.slow
 def test_hints_do_not_address_the_daemon_of_the_host(home, capsys):
     file = home / "keepalived.conf"
     file.write_text(service(("127.0.0.1 80", "weight 1")))
@@ -33,6 +34,7 @@ def test_hints_do_not_address_the_daemon_of_the_host(home, capsys):
     assert "`keepalive-ctl --checks-only reload --confirm`" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_checkout_is_checked_and_reloaded_and_nothing_else_happens(home, capsys):
     (outside := home / "outside").mkdir()
     (home / "check.sh").write_text("#!/bin/sh\nexit 1\n")
@@ -101,6 +103,7 @@ def test_commands_for_the_host_refuse_the_option(home, capsys, words):
     assert "does not take --checks-only" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 async def test_an_address_with_the_table_in_memory_is_critical_while_it_is_held(mock_daemon):
     def severities():
         problems = lb.runtime.components.problems()

@@ -31,23 +31,27 @@ def completed(made: str, *words: str, function: str = "_keepalive_ctl") -> set[s
     return set(found.stdout.split())
 
 
+@pytest.mark.slow
 def test_commands(made: str) -> None:
     top = {command.name.split()[0] for command in commands()}
     assert top <= completed(made, "keepalive-ctl", "")
     assert completed(made, "keepalive-ctl", "config", "ro") == {"rollback"}
 
 
+@pytest.mark.slow
 def test_options_and_choices(made: str) -> None:
     assert completed(made, "keepalive-ctl", "reload", "--c") == {"--confirm", "--control"}
     assert completed(made, "keepalive-ctl", "completion", "") >= {"bash", "zsh"}
 
 
+@pytest.mark.slow
 def test_values_of_options(made: str) -> None:
     assert completed(made, "keepalive-ctl", "servers", "--state", "") == {"up", "down"}
     assert completed(made, "keepalive-ctl", "servers", "--state", "down", "--s") == {"--service", "--state"}
     assert completed(made, "keepalive-ctl", "token", "me", "--role", "o") == {"operator"}
 
 
+@pytest.mark.slow
 def test_keywords_of_the_language(made: str) -> None:
     assert completed(made, "keepalive-ctl", "config", "keyword", "persistence_t") == {"persistence_timeout"}
 
@@ -57,6 +61,7 @@ def test_the_daemon(made: str) -> None:
     assert found == {"--max-removals="}
 
 
+@pytest.mark.slow
 def test_zsh_reads_it(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["completion", "zsh"]) == 0
     text = capsys.readouterr().out

@@ -68,6 +68,7 @@ def test_a_file_that_is_not_there(tmp_path: Path, capsys: pytest.CaptureFixture[
     assert capsys.readouterr().err == f"{tmp_path}/x: No such file or directory\n"
 
 
+@pytest.mark.slow
 def test_a_device_is_no_configuration(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["config", "fmt", "/dev/zero"]) == 2
     assert capsys.readouterr().err == "/dev/zero: larger than 64 MiB\n"

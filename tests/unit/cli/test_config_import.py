@@ -44,6 +44,7 @@ def test_the_output_of_ipvsadm_becomes_the_same_table():
     ]  # fmt: skip
 
 
+@pytest.mark.sampled
 @settings(deadline=None, suppress_health_check=list(HealthCheck), max_examples=100)
 @given(configs())
 def test_a_table_survives_the_way_through_a_configuration(config):

@@ -76,6 +76,7 @@ def daemon(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Iterator[Kept]
         found.process.wait()
 
 
+@pytest.mark.slow
 def test_a_bad_edit_is_reported_with_its_place_and_changes_nothing(daemon: Kept) -> None:
     daemon.begin()
     daemon.config.write_text(THREE.replace("lb_algo", "lb_shed", 1))
@@ -102,6 +103,7 @@ def test_a_reload_that_outlasts_the_response_is_waited_for(monkeypatch: pytest.M
     assert config == {"reloading": False, "refused": None, "finished": True}
 
 
+@pytest.mark.slow
 def test_too_many_removals_wait_for_a_word(daemon: Kept) -> None:
     daemon.begin()
     daemon.config.write_text(service(1))
@@ -123,6 +125,7 @@ def test_too_many_removals_wait_for_a_word(daemon: Kept) -> None:
     assert (found["generation"], found["pending_confirmation"], len(found["last_plan"])) == (2, None, 2)
 
 
+@pytest.mark.slow
 def test_a_word_counts_for_what_was_shown_alone(daemon: Kept) -> None:
     daemon.begin()
     daemon.config.write_text(service(1))
@@ -132,6 +135,7 @@ def test_a_word_counts_for_what_was_shown_alone(daemon: Kept) -> None:
     assert daemon.ctl("reload", "--confirm")[0] == 0
 
 
+@pytest.mark.slow
 def test_going_back_and_staying_there_until_the_files_change(daemon: Kept) -> None:
     daemon.begin()
     daemon.config.write_text(THREE.replace("weight 1", "weight 5"))
@@ -155,6 +159,7 @@ def test_going_back_and_staying_there_until_the_files_change(daemon: Kept) -> No
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_start_with_a_broken_file_takes_the_last_good_one(daemon: Kept) -> None:
     daemon.begin()
     assert daemon.stop() == 0
@@ -178,6 +183,7 @@ def test_a_start_with_a_broken_file_takes_the_last_good_one(daemon: Kept) -> Non
         assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_history_and_files_without_a_daemon(daemon: Kept, tmp_path: Path) -> None:
     included = tmp_path / "more.conf"
     included.write_text(service(9))
@@ -195,6 +201,7 @@ def test_history_and_files_without_a_daemon(daemon: Kept, tmp_path: Path) -> Non
     assert daemon.ctl("show", "2", *where)[0] == 1
 
 
+@pytest.mark.slow
 def test_what_the_kernel_refuses_is_undone(daemon: Kept) -> None:
     """The good half of the edit, too. `conhash` is a scheduler of DPVS."""
     daemon.begin()
@@ -210,6 +217,7 @@ def test_what_the_kernel_refuses_is_undone(daemon: Kept) -> None:
     assert daemon.status()["verified"] is True
 
 
+@pytest.mark.slow
 def test_a_template_and_its_values_are_watched(daemon: Kept, tmp_path: Path) -> None:
     """What is wrong with either is told at its line, and changes nothing."""
     template, values = tmp_path / "lb.conf.j2", tmp_path / "values.yaml"
@@ -238,6 +246,7 @@ def test_a_template_and_its_values_are_watched(daemon: Kept, tmp_path: Path) -> 
     until(lambda: daemon.status()["generation"] == 4, "the template is watched")
 
 
+@pytest.mark.slow
 def test_a_script_that_appears_is_noticed(daemon: Kept, tmp_path: Path) -> None:
     script = tmp_path / "check.sh"
     check = f"MISC_CHECK {{\n misc_path {script}\n }}"
@@ -249,6 +258,7 @@ def test_a_script_that_appears_is_noticed(daemon: Kept, tmp_path: Path) -> None:
     daemon.says("Reload complete")
 
 
+@pytest.mark.slow
 def test_a_trial_fails_if_the_watch_has_applied_the_change(daemon):
     daemon.begin("--watch")
     assert daemon.ctl("reload", "--trial", "0")[0] == 0
@@ -259,6 +269,7 @@ def test_a_trial_fails_if_the_watch_has_applied_the_change(daemon):
     assert (status, json.loads(text)["trial"]["state"]) == (1, "failed")
 
 
+@pytest.mark.slow
 def test_all_commands_give_one_verdict(daemon, tmp_path):
     daemon.begin()
     new, alone = tmp_path / "new", ("--no-daemon", "-f", str(daemon.config), "--max-removals=40")
@@ -279,6 +290,7 @@ def test_all_commands_give_one_verdict(daemon, tmp_path):
     assert not list(tmp_path.glob("*candidate*"))
 
 
+@pytest.mark.slow
 def test_a_confirmation_accepts_what_a_start_would_run_and_counts_once(daemon):
     daemon.begin()
     daemon.config.write_text(THREE + "include absent.conf\n")
@@ -289,6 +301,7 @@ def test_a_confirmation_accepts_what_a_start_would_run_and_counts_once(daemon):
     assert daemon.ctl("reload")[0] == 1
 
 
+@pytest.mark.slow
 def test_an_include_is_validated_in_its_future_place(daemon, tmp_path):
     daemon.config.write_text(THREE + "include *.pool\n")
     daemon.begin()
@@ -311,6 +324,7 @@ def test_the_daemon_reads_only_a_private_candidate(tmp_path):
         Candidate.fetch(str(socket), "/../control")
 
 
+@pytest.mark.slow
 def test_values_are_evaluated_and_their_old_mistakes_outlast_a_rollback(daemon, tmp_path):
     text = (
         "method: NAT\nservices: [{name: a, vip: 10.0.0.1, port: 53, protocol: UDP, check: {kind: none},\n"
@@ -331,6 +345,7 @@ def test_values_are_evaluated_and_their_old_mistakes_outlast_a_rollback(daemon, 
         assert daemon.ctl("reload")[0] == status
 
 
+@pytest.mark.slow
 def test_a_refusal_lists_every_reason_and_a_confirmation_accepts_no_other(daemon):
     daemon.begin()
     mistakes = (THREE + "include absent.conf\n").replace("weight", "wieght", 1)
@@ -344,6 +359,7 @@ def test_a_refusal_lists_every_reason_and_a_confirmation_accepts_no_other(daemon
     assert (status, text.count("accepted: ")) == (0, 3)
 
 
+@pytest.mark.slow
 def test_a_confirmation_without_a_refusal_prints_all_that_it_waives(daemon):
     daemon.begin()
     daemon.config.write_text(service(1) + "include absent.conf\n")
@@ -360,6 +376,7 @@ FAILING_CHECK = (
 )
 
 
+@pytest.mark.slow
 def test_a_failed_trial_is_undone_also_for_a_restart_and_leaves_the_edit(daemon):
     daemon.begin()
     digest = daemon.status()["digest"]
@@ -382,6 +399,7 @@ def test_a_failed_trial_is_undone_also_for_a_restart_and_leaves_the_edit(daemon)
     assert daemon.status()["instead_of_files"] is None
 
 
+@pytest.mark.slow
 def test_the_line_that_a_failed_trial_names_lets_it_pass(daemon):
     daemon.begin()
     edit = THREE.replace("weight 1", FAILING_CHECK, 1)
@@ -392,6 +410,7 @@ def test_the_line_that_a_failed_trial_names_lets_it_pass(daemon):
     assert daemon.ctl("reload", "--trial", "0")[0] == 0
 
 
+@pytest.mark.slow
 def test_a_refused_reload_revokes_tokens_and_restores_the_socket(daemon, tmp_path):
     tokens, old, new = tmp_path / "tokens", "o" * 24, "n" * 24
     tokens.touch(0o600)
@@ -418,6 +437,7 @@ def test_a_refused_reload_revokes_tokens_and_restores_the_socket(daemon, tmp_pat
     until(lambda: "Reload refused" in daemon.log.read_text(), "the refusal")
 
 
+@pytest.mark.slow
 def test_a_command_reads_what_runs_whatever_the_files_say(daemon, tmp_path):
     control, included = str(tmp_path / "control.sock"), tmp_path / "team.inc"
     daemon.config.write_text("SSL { password Xyzzy }\ninclude *.inc\n")

@@ -23,6 +23,7 @@ def run(*words: str, stdout: int | IO[bytes] | None, **more: str) -> subprocess.
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("config", "keyword", "weight"), ("config", "schema"), ("--help",)])
 def test_nobody_reads_on(words: tuple[str, ...]) -> None:
     reading, writing = os.pipe()
@@ -32,6 +33,7 @@ def test_nobody_reads_on(words: tuple[str, ...]) -> None:
     assert (done.returncode, done.stderr) == (1, "")
 
 
+@pytest.mark.slow
 def test_nobody_reads_what_the_daemon_can_do() -> None:
     reading, writing = os.pipe()
     os.close(reading)
@@ -41,6 +43,7 @@ def test_nobody_reads_what_the_daemon_can_do() -> None:
     assert (done.returncode, done.stderr) == (1, b"")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("words", [("config", "keyword", "weight"), ("config", "schema")])
 def test_a_full_disk(words: tuple[str, ...]) -> None:
     with open("/dev/full", "wb") as full:
@@ -48,6 +51,7 @@ def test_a_full_disk(words: tuple[str, ...]) -> None:
     assert (done.returncode, done.stderr) == (1, "keepalive-ctl: No space left on device\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed", [">&-", "2>&-", ">&- 2>&-"])
 def test_output_that_is_closed(closed: str, tmp_path: Path) -> None:
     file = tmp_path / "lb.conf"
@@ -67,6 +71,7 @@ def test_a_reader_who_leaves_says_nothing_of_the_file() -> None:
         config_fmt.format_file(os.devnull, gone)
 
 
+@pytest.mark.slow
 def test_standard_input_and_pipes(tmp_path: Path) -> None:
     text = "virtual_server 10.0.0.1 80 {\n lb_algo rx\n real_server 10.0.0.2 80 {\n }\n}\n"
     command = [sys.executable, "-m", "keepalive_py.cli.ctl", "config"]
@@ -83,6 +88,7 @@ def test_standard_input_and_pipes(tmp_path: Path) -> None:
     assert done.stdout == "~ virtual_server 10.0.0.1 80 UDP: lb_algo wlc -> rr\n"
 
 
+@pytest.mark.slow
 def test_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
     name = os.fsencode(tmp_path) + b"/\xff.conf"
     with open(name, "wb") as file:
@@ -92,6 +98,7 @@ def test_a_name_that_is_not_utf_8(tmp_path: Path) -> None:
     assert (done.returncode, done.stdout, done.stderr) == (1, name + b"\n", b"")
 
 
+@pytest.mark.slow
 def test_what_the_locale_cannot_say(tmp_path: Path) -> None:
     file = tmp_path / "lb.conf"
     file.write_text("gr\u00fc\u00dfe\n")

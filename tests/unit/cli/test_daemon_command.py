@@ -199,6 +199,7 @@ def test_a_dry_run_of_a_bad_configuration(
 # Starts that go nowhere.
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/nonexistent/lb.conf", "/etc"])
 def test_a_start_without_a_configuration(path: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["-n", "-G", "-f", path]) == 6

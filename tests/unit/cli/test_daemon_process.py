@@ -108,6 +108,7 @@ virtual_server 10.0.0.1 80 {{
 """
 
 
+@pytest.mark.slow
 def test_an_upgrade_in_place_keeps_the_process_and_what_it_knows(daemon: Daemon, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as gone:
         dead = gone.getsockname()[1]
@@ -129,6 +130,7 @@ def test_an_upgrade_in_place_keeps_the_process_and_what_it_knows(daemon: Daemon,
     assert not daemon.pid_file.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), ("-I",)], ids=["plain", "keeping the table"])
 def test_omega_runs_at_a_stop_that_removes_the_table_and_never_at_an_upgrade(
     daemon: Daemon, tmp_path: Path, options: tuple[str, ...]
@@ -145,6 +147,7 @@ def test_omega_runs_at_a_stop_that_removes_the_table_and_never_at_an_upgrade(
     assert withdrawn.exists() is not bool(options)
 
 
+@pytest.mark.slow
 def test_an_upgrade_that_could_not_go_on_is_refused(daemon: Daemon) -> None:
     daemon.start()
     good = daemon.config.read_text()
@@ -159,6 +162,7 @@ def test_an_upgrade_that_could_not_go_on_is_refused(daemon: Daemon) -> None:
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_an_upgrade_in_the_background_keeps_its_pid(daemon: Daemon) -> None:
     words = daemon.command(f"-g{daemon.log}")
     subprocess.run(words, env=daemon.environment, check=True, timeout=PATIENCE, cwd=daemon.directory)
@@ -174,6 +178,7 @@ def test_an_upgrade_in_the_background_keeps_its_pid(daemon: Daemon) -> None:
         until(lambda: not daemon.pid_file.exists(), "the end")
 
 
+@pytest.mark.slow
 def test_a_life(daemon: Daemon, server: socket.socket) -> None:
     """Start, a check, a dump of each kind, a reload, a second daemon, a stop."""
     port = server.getsockname()[1]
@@ -213,6 +218,7 @@ def test_a_life(daemon: Daemon, server: socket.socket) -> None:
     assert daemon.lines()[-1].startswith("Stopped Keepalive_py")
 
 
+@pytest.mark.slow
 def test_a_reader_of_the_pid_file_does_not_prevent_the_restart_after_a_crash(daemon: Daemon) -> None:
     daemon.start()
     assert daemon.process is not None
@@ -226,6 +232,7 @@ def test_a_reader_of_the_pid_file_does_not_prevent_the_restart_after_a_crash(dae
         assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_server_that_stops_listening_leaves_and_one_that_listens_again_returns(
     daemon: Daemon, server: socket.socket
 ) -> None:
@@ -239,6 +246,7 @@ def test_a_server_that_stops_listening_leaves_and_one_that_listens_again_returns
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "spoil",
     [
@@ -270,6 +278,7 @@ def test_a_reload_of_a_bad_file_changes_nothing(
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_a_watched_file_is_reloaded_by_itself(daemon: Daemon, server: socket.socket) -> None:
     """Good, broken, renamed into place, included: without a signal."""
     port = server.getsockname()[1]
@@ -291,6 +300,7 @@ def test_a_watched_file_is_reloaded_by_itself(daemon: Daemon, server: socket.soc
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_in_the_background(daemon: Daemon) -> None:
     """The parent ends with 0 and the pid file names the daemon already."""
     command = daemon.command(f"-g{daemon.log}", "-u", "022")
@@ -309,6 +319,7 @@ def test_in_the_background(daemon: Daemon) -> None:
         raise
 
 
+@pytest.mark.slow
 def test_without_standard_descriptors(daemon: Daemon) -> None:
     """A log that nobody asked to see is no reason not to start, and nothing else takes its number."""
     words = shlex.join(daemon.command("-n", "-l", f"-g{daemon.log}"))
@@ -320,6 +331,7 @@ def test_without_standard_descriptors(daemon: Daemon) -> None:
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_systemd_hears_of_start_reload_and_stop(daemon: Daemon) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind(str(daemon.directory / "notify"))
@@ -339,6 +351,7 @@ def test_systemd_hears_of_start_reload_and_stop(daemon: Daemon) -> None:
         assert manager.recv(999) == b"STOPPING=1"
 
 
+@pytest.mark.slow
 def test_sigint_can_be_ignored(daemon: Daemon) -> None:
     daemon.start("--ignore-sigint")
     daemon.send(signal.SIGINT)
@@ -347,6 +360,7 @@ def test_sigint_can_be_ignored(daemon: Daemon) -> None:
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_json_log_lines_have_fields(daemon: Daemon) -> None:
     daemon.config.write_text(configuration(9, more="quorum_up /bin/true"))
     words = daemon.command("-n", f"-g{daemon.log}", "--log-format=json")
@@ -360,6 +374,7 @@ def test_json_log_lines_have_fields(daemon: Daemon) -> None:
     assert daemon.stop() == 0
 
 
+@pytest.mark.slow
 def test_scripts_run_and_the_boundary_scripts_frame_them(daemon: Daemon, server: socket.socket) -> None:
     port = server.getsockname()[1]
     trace = daemon.directory / "trace"
@@ -378,6 +393,7 @@ def test_scripts_run_and_the_boundary_scripts_frame_them(daemon: Daemon, server:
     assert "shutdown script succeeded" in daemon.lines()
 
 
+@pytest.mark.slow
 def test_the_control_room_follows_the_configuration(daemon: Daemon, server: socket.socket) -> None:
     """The socket is there from the start; TCP comes and goes with its block; a bad block changes nothing."""
     with socket.create_server(("127.0.0.1", 0)) as free:
@@ -424,6 +440,7 @@ def asked(port: int, token: str) -> int:
         connection.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "options", "cause"),
     [

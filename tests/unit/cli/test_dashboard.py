@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
 from aiohttp import ClientSession
 
 from keepalive_py.daemon.options import Options
@@ -40,6 +41,7 @@ async def dashboard(control: str) -> AsyncIterator[tuple[asyncio.subprocess.Proc
         await asyncio.wait_for(process.wait(), 30)
 
 
+@pytest.mark.slow
 async def test_a_link_is_exchanged_once_for_a_token(live_daemon: StartDaemon, tmp_path: Path) -> None:
     control = str(tmp_path / "control.sock")
     await live_daemon(CONFIG, options=Options(control=control))
@@ -64,6 +66,7 @@ async def test_a_link_is_exchanged_once_for_a_token(live_daemon: StartDaemon, tm
         assert process.returncode is None
 
 
+@pytest.mark.slow
 async def test_without_a_daemon_it_says_so(tmp_path: Path) -> None:
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "keepalive_py.cli.ctl", "dashboard", "--control", str(tmp_path / "none"),

@@ -219,5 +219,6 @@ def test_a_command_that_shows_one_node_names_the_lines_that_it_skips(run, comman
     assert "none of the nodes" not in run(command.format("--config-id lb1"), PAIR + SERVICE)[1]
 
 
+@pytest.mark.slow
 def test_a_template_is_not_refused_for_what_this_host_lacks(run):
     assert run("render --check --node lb1 -t", PAIR)[0] == 0

@@ -47,6 +47,7 @@ def test_an_included_part_is_formatted(text, tmp_path):
     assert file.read_text() != text
 
 
+@pytest.mark.slow
 def test_no_example_is_taken_for_a_foreign_file():
     files = [*ROOT.glob("examples/**/keepalive*.conf"), ROOT / "tests/lab/everything.conf"]
     assert [file for file in files if not is_configuration(file.read_text())] == []

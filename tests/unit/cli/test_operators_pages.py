@@ -81,6 +81,7 @@ def program_strings() -> list[str]:
     ]
 
 
+@pytest.mark.slow
 def test_the_problems_of_the_reference_exist() -> None:
     section = (ROOT / "docs/reference-api.md").read_text().partition("## Problems")[2].partition("\n## ")[0]
     first_column = re.findall(r"^\| (`.*?) \|", section, re.MULTILINE)

@@ -175,6 +175,7 @@ has_ended.set()
 """
 
 
+@pytest.mark.slow
 def test_another_thread_may_print_while_a_command_ends():
     """The development mode overwrites freed memory."""
     words = [sys.executable, "-X", "dev", "-c", PRINTS_WHILE_A_COMMAND_ENDS]

@@ -39,6 +39,7 @@ def test_only_the_groups_with_former_names_import_all_files():
     assert {word for word in WORDS if list(ctl.commands(word)) == everything} == {"config", "announcer"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("group", ["config", "announcer"])
 def test_a_command_of_a_group_imports_one_file(group):
     add_former_names(whole := ctl.argument_parser())
@@ -50,6 +51,7 @@ def test_a_command_of_a_group_imports_one_file(group):
             assert tuple(ctl.commands(group, word)) == ctl.commands_of(file)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--control", "/none"], ["--checks-only", "--control=/none"]])
 @pytest.mark.parametrize("word", ["status", "reload", "events"])
 def test_frequent_commands_import_neither_the_model_nor_asyncio(word, options):

@@ -48,6 +48,7 @@ def server(tmp_path: Path) -> Iterator[RealServer]:
         made.process.wait()
 
 
+@pytest.mark.slow
 def test_it_says_that_a_module_is_missing_and_what_to_do(server: RealServer) -> None:
     port = free_port()
     server.write(port)
@@ -62,6 +63,7 @@ def test_it_says_that_a_module_is_missing_and_what_to_do(server: RealServer) -> 
     assert server.lines()[-1].startswith("Stopped ")
 
 
+@pytest.mark.slow
 def test_a_reload_moves_it_and_a_bad_one_changes_nothing(server: RealServer) -> None:
     port, other = free_port(), free_port()
     server.write(port)
@@ -80,6 +82,7 @@ def test_a_reload_moves_it_and_a_bad_one_changes_nothing(server: RealServer) -> 
     assert server.stop() == 0
 
 
+@pytest.mark.slow
 def test_with_watch_a_changed_file_is_enough(server: RealServer) -> None:
     port, other = free_port(), free_port()
     server.write(port)
@@ -90,6 +93,7 @@ def test_with_watch_a_changed_file_is_enough(server: RealServer) -> None:
     until(lambda: health(other)[0] == 503, "it listens at the new place")
 
 
+@pytest.mark.slow
 def test_it_has_no_control_socket_of_its_own(server: RealServer, tmp_path: Path) -> None:
     server.write(free_port())
     server.begin()

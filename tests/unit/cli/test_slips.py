@@ -58,6 +58,7 @@ def on_terminal(*words):
         return done.returncode, b"".join(iter(lambda: screen.read(1), b"\0")).decode()
 
 
+@pytest.mark.slow
 def test_a_terminal_learns_what_was_read_and_why_a_start_fails():
     write("lb.conf", GOOD)
     assert on_terminal("-t", "-f", "lb.conf") == (0, "read lb.conf: 1 virtual server, 0 VRRP instances\r\n")
@@ -126,6 +127,7 @@ def test_tokens_take_comments_and_are_tested(capsys):
     assert "tokens:1:" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_broken_tokens_do_not_keep_the_unit_of_a_template_from_starting(capsys):
     text = CONTROL.format(9443, write("tokens", f"a admin {TOKEN}\n")) + GOOD
     write("lb.conf", text)
@@ -135,6 +137,7 @@ def test_broken_tokens_do_not_keep_the_unit_of_a_template_from_starting(capsys):
     assert ctl.main(["config", "check", "lb.conf"]) == 5
 
 
+@pytest.mark.slow
 async def test_an_edit_that_leaves_the_tokens_broken_refuses_a_reload(live_daemon, unused_tcp_port):
     tokens = write("tokens", f"a operator {TOKEN}\n")
     lb = await live_daemon(CONTROL.format(unused_tcp_port, tokens) + GOOD)

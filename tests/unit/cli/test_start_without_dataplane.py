@@ -20,6 +20,7 @@ sys.exit(main(sys.argv[1:]))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "status"),
     [("FeatureMissing('IPVS', 'a kernel with IPVS')", 1), ("KernelError('read the table', errno.EPERM)", 4)],

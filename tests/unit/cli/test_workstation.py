@@ -24,6 +24,7 @@ def macos(tmp_path):
     return other_hosts.environment(tmp_path, other_hosts.MACOS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "words",
     [
@@ -43,6 +44,7 @@ def test_a_tool_for_files_prints_the_same(macos, words):
     assert result[1] or result[2]
 
 
+@pytest.mark.slow
 def test_files_are_written_also_through_a_link(macos, tmp_path):
     file, link, log = tmp_path / "a.conf", tmp_path / "link.conf", tmp_path / "log"
     file.write_text("global_defs {\nrouter_id a\nrouter_di b\n}\n")
@@ -53,6 +55,7 @@ def test_files_are_written_also_through_a_link(macos, tmp_path):
     assert "router_di" in log.read_text()
 
 
+@pytest.mark.slow
 def test_the_help_has_the_commands_that_run(macos):
     status, text, _ = run(macos, "keepalive-ctl", "--help")
     assert status == 0
@@ -63,6 +66,7 @@ def test_the_help_has_the_commands_that_run(macos):
     assert portable == {each.name.split()[0] for each in ctl.commands()} - ctl.LINUX_COMMANDS
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "words",
     ["keepalive-py -n", "keepalive-py --dry-run", "keepalive-ctl status", "keepalive-ctl config import"],
@@ -73,11 +77,13 @@ def test_the_rest_says_in_one_line_that_it_needs_linux(macos, words):
     assert "needs Linux" in err
 
 
+@pytest.mark.slow
 def test_the_kit_says_that_it_needs_linux(macos):
     _, _, err = run(macos, Path(sys.executable).name, "-c", "import keepalive_py.testing")
     assert err.splitlines()[-1].startswith("ImportError: the test kit needs Linux")
 
 
+@pytest.mark.slow
 def test_a_missing_part_of_python_is_named(tmp_path):
     environment = other_hosts.environment(tmp_path, "import sys; sys.modules['_ssl'] = None")
     status, _, err = run(environment, "keepalive-py", "--genhash")

@@ -115,6 +115,7 @@ async def test_the_modules_as_json(asking: Asking) -> None:
     assert (row["name"], row["standing"], row["counters"]) == ("toa", "yes", {"getname_toa_ok": 3})
 
 
+@pytest.mark.slow
 async def test_silent_connections_do_not_add_up(asking: Asking) -> None:
     """The limits of the control API hold here too: the oldest silent ones make room."""
     asking.set(ModuleOutcome.WORKS)

@@ -102,6 +102,7 @@ async def test_a_module_that_does_not_work_is_told_and_counts(
     assert line["event"].startswith("Module toa: loaded but does not work (toa4 (IPv4 listener)")
 
 
+@pytest.mark.slow
 async def test_a_refusal_is_said_once_and_tried_rarely(
     modules: ModuleManager, kernel: Kernel, logged: list[Any]
 ) -> None:
@@ -116,6 +117,7 @@ async def test_a_refusal_is_said_once_and_tried_rarely(
     assert modules.status()["toa"]["trouble"] == "module toa: no; do this"
 
 
+@pytest.mark.slow
 async def test_it_is_proven_anew_when_it_is_another_one(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
@@ -149,6 +151,7 @@ async def test_one_that_is_taken_out_while_it_is_tried_is_not_loaded(
     await until(lambda: modules.status_of("toa") is Tristate.YES)
 
 
+@pytest.mark.slow
 async def test_what_somebody_takes_out_is_loaded_again(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
@@ -176,6 +179,7 @@ async def test_an_optional_module_does_not_make_the_host_unwell(
     assert modules.health() is Tristate.YES
 
 
+@pytest.mark.slow
 async def test_our_own_trouble_changes_nothing(
     modules: ModuleManager, kernel: Kernel, monkeypatch: pytest.MonkeyPatch, logged: list[Any]
 ) -> None:

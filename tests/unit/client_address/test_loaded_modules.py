@@ -4,12 +4,15 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.persistence import LOAD, PARAMETERS, files, write
 from keepalive_py.config.blocks.toa import Parameter, Source, SourceKind, ToaModule
 from keepalive_py.system.state_directory import StateDirectory
 
 
+@pytest.mark.slow
 def test_what_was_loaded_is_remembered_until_the_next_boot(tmp_path: Path) -> None:
     store = StateDirectory(str(tmp_path))
     ours = LoadedByUs(store, "boot 1")

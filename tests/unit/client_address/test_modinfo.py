@@ -64,6 +64,7 @@ def test_what_is_no_module(content: bytes, words: str) -> None:
         parse(content)
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=200), st.integers(0, 400))
 def test_any_bytes_are_survived(junk: bytes, at: int) -> None:
     good = module(*TOA)

@@ -8,6 +8,7 @@ from keepalive_py.cluster.decisions import mutations, turns
 from keepalive_py.pools import expiries
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(60))
 def test_no_history_has_a_violation(seed):
     assert not simulate(seed).violations
@@ -43,6 +44,7 @@ def ignore_the_holder(patch):
     patch.setattr(maintenance, "may_acquire", lambda *_: True)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("undo", "invariant"),
     [

@@ -15,11 +15,13 @@ from keepalive_py.daemon.reload.shared_text import SharedText
 
 
 # With the last two seeds, a version replaces an edit whose `put` still waits.
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(40), 2590, 4768])
 def test_no_history_has_a_violation(seed):
     assert not simulate(seed).violations
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("owner", "safeguard", "without", "invariant"),
     [

@@ -138,6 +138,7 @@ def included(state: Path) -> list[object]:
     return [source.read(path) for path in source.glob(f"{state}/registered/*.conf")]
 
 
+@pytest.mark.slow
 def test_the_json_decides_whatever_has_happened_to_the_text(tmp_path: Path, saved: bytes) -> None:
     file = tmp_path / "registered" / "web.conf"
     for text in (*(saved[:length] for length in range(len(saved))), bytes(99), saved * 2):

@@ -88,6 +88,7 @@ async def node(tmp_path):
     return node
 
 
+@pytest.mark.slow
 async def test_a_version_that_passes_runs_also_after_a_restart(node):
     await node.take(2, b"two")
     assert node.trials.notes == ["not verified: a service"]
@@ -95,6 +96,7 @@ async def test_a_version_that_passes_runs_also_after_a_restart(node):
     assert (node.state(), node.local.trial, node.copies()) == ((b"two", b"two", 2, None), None, [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("publisher", "file"), [("other", b"one"), ("here", b"bad")])
 async def test_a_failed_version_is_undone_and_only_the_operators_edit_stays(node, publisher, file):
     node.file = file
@@ -103,6 +105,7 @@ async def test_a_failed_version_is_undone_and_only_the_operators_edit_stays(node
     assert node.local.failed.failure == "clients fail"
 
 
+@pytest.mark.slow
 async def test_a_later_version_saves_the_failed_edit(node):
     node.file = b"bad"
     await node.take(2, b"bad", "here")
@@ -137,6 +140,7 @@ async def test_a_failed_version_leaves_the_text_that_an_operator_has_reloaded(no
     assert node.state() == (b"mine", b"mine", 1, 2)
 
 
+@pytest.mark.slow
 async def test_a_version_that_ends_the_daemon_gets_three_trials(node):
     states = []
     for _ in range(MAX_ATTEMPTS):
@@ -162,6 +166,7 @@ async def crash(node, number, publisher="other"):
         await node.take(number, b"crash", publisher)
 
 
+@pytest.mark.slow
 async def test_another_version_begins_with_its_first_attempt(node):
     attempts = []
     for number in (3, 3, 4, 2):
@@ -178,6 +183,7 @@ async def test_an_earlier_failure_does_not_decide_an_interrupted_trial(node):
     assert (node.state(), node.local.trial.version.number) == ((b"one", b"one", 1, 2), 3)
 
 
+@pytest.mark.slow
 async def test_an_undo_that_was_interrupted_is_finished_without_another_trial(node, monkeypatch):
     monkeypatch.setattr(node.trials, "_restore_file", AsyncMock(side_effect=Crash))
     with pytest.raises(Crash):
@@ -202,6 +208,7 @@ async def test_only_the_operators_edit_is_saved_when_its_trial_is_interrupted(no
     assert (node.file, node.copies()) == (b"one", copies)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("publisher", "copies"), [("here", [b"two"]), ("other", []), ("another", [])])
 async def test_the_operators_text_is_saved_if_a_later_node_has_recalled_it(node, publisher, copies):
     await node.take(2, b"two", publisher)
@@ -211,6 +218,7 @@ async def test_the_operators_text_is_saved_if_a_later_node_has_recalled_it(node,
     assert node.copies() == copies
 
 
+@pytest.mark.slow
 async def test_a_version_from_this_node_that_is_not_in_its_file_is_no_edit(node):
     await node.take(2, b"bad", "here")
     assert node.state() == (b"one", b"one", 1, 2)

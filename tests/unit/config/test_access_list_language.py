@@ -36,6 +36,7 @@ def test_lists_are_exported_under_the_names_of_dpvs(tmp_path, capsys):
     ]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "line", ["ipset:bots", "10.0.0.1/8", "10.0.0.1 10.0.0.2", "example.org", "10.0.0.9-1"]
 )

@@ -7,6 +7,7 @@ from strategies import loaded
 from keepalive_py.config.language.diagnostics import Severity
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("where", WHERE)
 def test_status_and_diagnostics(where):
     wrong = []

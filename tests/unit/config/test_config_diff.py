@@ -3,6 +3,7 @@
 import dataclasses
 import random
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from strategies import configs, loaded
 
@@ -44,12 +45,14 @@ def changes(*replacements):
     return [str(change) for change in diff(loaded(OLD).config, loaded(new).config)]
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs())
 def test_a_configuration_does_not_differ_from_itself(config):
     assert diff(config, config) == []
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs(), configs())
 def test_what_is_added_one_way_is_removed_the_other(one, other):
@@ -58,6 +61,7 @@ def test_what_is_added_one_way_is_removed_the_other(one, other):
     assert sorted(there) == sorted(back)
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs())
 def test_the_order_of_services_and_servers_does_not_count(config):
@@ -107,6 +111,7 @@ def test_services_servers_and_checks_that_come_and_go():
     ]
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs(), configs())
 def test_every_field_of_the_globals_that_differs_is_told(one, other):
@@ -120,6 +125,7 @@ def test_every_field_of_the_globals_that_differs_is_told(one, other):
     assert len(told) == len(differing)
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs(), configs())
 def test_services_that_differ_are_told(one, other):

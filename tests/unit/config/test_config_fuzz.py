@@ -1,5 +1,6 @@
 """Whatever the text: a model or diagnostics, never an exception."""
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from strategies import config_texts, loaded
@@ -48,18 +49,21 @@ def sound(answer):
     assert all(each.summary for each in answer.diagnostics)
 
 
+@pytest.mark.sampled
 @FUZZ
 @given(st.binary(max_size=2000))
 def test_any_bytes(content):
     sound(loaded(content))
 
 
+@pytest.mark.sampled
 @FUZZ
 @given(st.lists(TOKENS, max_size=60))
 def test_any_order_of_words(tokens):
     sound(loaded(" ".join(tokens)))
 
 
+@pytest.mark.sampled
 @FUZZ
 @given(config_texts(), st.data())
 def test_a_good_text_with_a_line_missing_doubled_or_swapped(text, data):
@@ -78,6 +82,7 @@ def test_a_good_text_with_a_line_missing_doubled_or_swapped(text, data):
     sound(loaded("\n".join(lines)))
 
 
+@pytest.mark.sampled
 @FUZZ
 @given(st.lists(TOKENS, max_size=30), st.lists(TOKENS, max_size=30))
 def test_any_side_file(main, side):

@@ -191,6 +191,7 @@ def _raw(words):
 ANSWER_OTHERWISE = {"UnsupportedValue", "TimeoutsLine"}  # these read a line, or a part of a value
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "kind_class",
     [each for each in BY_KIND if each.__name__ not in ANSWER_OTHERWISE],
@@ -213,11 +214,13 @@ def test_what_is_written_is_read_again(kind_class):
     round_trip()
 
 
+@pytest.mark.sampled
 @given(hex_patterns())
 def test_a_hex_pattern_is_read_as_itself(pattern):
     assert HexPattern().parse(line(HexPattern().write(pattern))) == pattern
 
 
+@pytest.mark.sampled
 @given(st.text("ab.*\"'\\$#{}()é \x01\n", min_size=1, max_size=9))
 def test_a_pattern_is_read_as_itself(pattern):
     assert RegexLine().parse(line(RegexLine().write(pattern))) == pattern

@@ -191,6 +191,7 @@ def spellings(name: str, before: str):
 PLACES = {f"{path[-1]} {name}": (path, name) for name, keyword, path in all_keywords() if keyword.secret}
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("path", "name"), PLACES.values(), ids=PLACES)
 def test_no_output_shows_a_secret_in_any_spelling(path, name) -> None:
     opening = "".join(f"{block} {HEADS.get(block, '')} {{\n" for block in path)

@@ -1,5 +1,6 @@
 """The writer: what it writes is read as the same model."""
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from strategies import configs, loaded
 
@@ -9,12 +10,14 @@ from keepalive_py.config.tools.writer import write
 PROPERTY_TEST = settings(deadline=None, suppress_health_check=list(HealthCheck))
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs())
 def test_what_is_written_is_read_as_the_same(config):
     assert loaded(write(config)).config == config
 
 
+@pytest.mark.sampled
 @PROPERTY_TEST
 @given(configs())
 def test_what_was_written_once_is_written_the_same_again(config):

@@ -72,6 +72,7 @@ def messages(above, line, *codes):
     return [each for each in found if each.subject and each.subject.line == number and each.code in codes]
 
 
+@pytest.mark.slow
 def test_a_further_word_has_an_effect_or_a_message():
     silent, kinds = [], set()
     for above, name, kind in readers():
@@ -84,6 +85,7 @@ def test_a_further_word_has_an_effect_or_a_message():
     assert silent == []
 
 
+@pytest.mark.slow
 def test_a_comment_within_a_value_has_a_message():
     lines = ((above, name, valid_lines(name, kind)[-1]) for above, name, kind in readers())
     assert [
@@ -93,6 +95,7 @@ def test_a_comment_within_a_value_has_a_message():
     ] == []
 
 
+@pytest.mark.slow
 def test_each_replacement_ends_its_message():
     others = [*OBSOLETE, *(name for names in SYNONYMS for name in names)]
     count = 0

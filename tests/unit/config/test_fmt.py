@@ -196,12 +196,14 @@ def test_a_definition_goes_on_after_a_line_that_is_skipped(skipped, rest):
 texts = st.lists(st.sampled_from(PIECES), max_size=30).map("".join)
 
 
+@pytest.mark.sampled
 @given(texts | st.text(max_size=60), st.sampled_from(["id", "no"]))
 @settings(max_examples=200, deadline=None)
 def test_formatting_changes_no_logical_line(text: str, config_id: str) -> None:
     assert meaning(format_text(text), config_id) == meaning(text, config_id)
 
 
+@pytest.mark.sampled
 @given(texts)
 @settings(max_examples=200, deadline=None)
 def test_formatting_twice_is_formatting_once(text: str) -> None:
@@ -210,6 +212,7 @@ def test_formatting_twice_is_formatting_once(text: str) -> None:
     assert format_text(once) == once
 
 
+@pytest.mark.sampled
 @given(texts)
 def test_no_two_blank_lines_and_no_blanks_at_the_ends(text: str) -> None:
     if "\\" in text:
@@ -221,6 +224,7 @@ def test_no_two_blank_lines_and_no_blanks_at_the_ends(text: str) -> None:
     assert once in {"", "\n"} or once.endswith("\n")
 
 
+@pytest.mark.sampled
 @given(texts)
 def test_every_comment_is_kept(text: str) -> None:
     assert format_text(text).count("# c") == text.count("# c")

@@ -3,6 +3,8 @@
 import fnmatch
 import itertools
 
+import pytest
+
 from keepalive_py.config.language.source import matching_paths
 
 
@@ -10,6 +12,7 @@ def matching(pattern, names):
     return matching_paths(pattern, lambda _directory: names, lambda path: path in names)
 
 
+@pytest.mark.slow
 def test_all_short_patterns_match_the_same_names_as_the_standard_library():
     names = ["".join(letters) for length in range(1, 5) for letters in itertools.product("ab", repeat=length)]
     for parts in itertools.product(["*", "?", "a", "[b]"], repeat=5):

@@ -59,6 +59,7 @@ def test_repetitions_of_a_pattern(pattern):
     assert expanded_size(r"a{65535}(\d{1,9999}\.){1,9999}") < MAX_SIZE
 
 
+@pytest.mark.slow
 def test_tokens(tmp_path):
     file = tmp_path / "tokens"
     file.touch(0o600)
@@ -83,5 +84,6 @@ def test_sequences_are_counted_before_a_line_is_made(texts):
     assert set(codes(*texts)) == {"too-many-lines"}
 
 
+@pytest.mark.slow
 def test_sequences_of_other_nodes_do_not_count():
     assert codes("~SEQ(a,21000) @other x\n" + "@other ~SEQ(a,700000) x\n" * 3) == []

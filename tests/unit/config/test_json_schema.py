@@ -43,6 +43,7 @@ def faults(value: Any, rule: dict[str, Any], where: str = "$") -> list[str]:
     return []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("where", WHERE)
 def test_what_is_exported_fits(where: str) -> None:
     wrong = []

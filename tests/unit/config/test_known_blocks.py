@@ -87,6 +87,7 @@ def edited(pieces: list[str], dice: random.Random) -> list[str]:
     return pieces
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_the_model_after_random_edits_is_that_of_a_new_reading(seed: int) -> None:
     dice = random.Random(seed)
@@ -141,6 +142,7 @@ def side_block(dice: random.Random) -> str:
     return f"virtual_server 10.0.0.{dice.randint(1, 5)} 80 {{\n {dice.choice(SIDE_LINES)}\n}}\n"
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(10))
 def test_the_model_after_edits_of_both_files_is_that_of_a_new_reading(seed: int) -> None:
     dice = random.Random(seed)

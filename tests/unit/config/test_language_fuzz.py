@@ -80,12 +80,14 @@ def assert_in_file(span: Span, shown: SourceLines) -> None:
     assert 1 <= span.column <= span.end_column <= len(text) + 2
 
 
+@pytest.mark.sampled
 @given(contents, contents)
 @settings(max_examples=400, deadline=None)
 def test_any_bytes_become_lines_and_diagnostics(main: bytes, other: bytes) -> None:
     assert_sound(read(main, other), source_of(main, other))
 
 
+@pytest.mark.sampled
 @given(contents, contents)
 @settings(max_examples=200, deadline=None)
 def test_the_fast_way_through_a_file_reads_what_the_slow_way_reads(main: bytes, other: bytes) -> None:
@@ -97,6 +99,7 @@ def test_the_fast_way_through_a_file_reads_what_the_slow_way_reads(main: bytes, 
     assert fast == slow
 
 
+@pytest.mark.sampled
 @given(st.text("ab1. \t{}\"'#!\n\r", max_size=80))
 def test_without_references_a_word_is_what_stands_at_its_place(text: str) -> None:
     shown = SourceLines(Documents({"/d/k": text}))
@@ -108,6 +111,7 @@ def test_without_references_a_word_is_what_stands_at_its_place(text: str) -> Non
             )
 
 
+@pytest.mark.sampled
 @given(contents)
 def test_blank_lines_comments_and_indentation_change_nothing(text: bytes) -> None:
     plain = [line for line in text.split(b"\n") if not {b"\\"[0], 0} & set(line)]
@@ -118,6 +122,7 @@ def test_blank_lines_comments_and_indentation_change_nothing(text: bytes) -> Non
     assert [line.raw for line in one.lines] == [line.raw for line in two.lines]
 
 
+@pytest.mark.sampled
 @given(texts.map(lambda text: text.encode()))
 def test_reading_twice_answers_the_same(text: bytes) -> None:
     assert read(text, b"") == read(text, b"")

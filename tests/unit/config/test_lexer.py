@@ -124,6 +124,7 @@ def test_replaced_text_stands_where_the_reference_stood() -> None:
     ]
 
 
+@pytest.mark.sampled
 @given(st.text('ab {}\t"', max_size=40))
 def test_the_fast_way_reads_what_the_slow_way_reads(line: str) -> None:
     match = PLAIN.match(line)

@@ -669,6 +669,7 @@ def test_includes_nested_deeply_are_refused() -> None:
     assert shape(reading) == ["end"]
 
 
+@pytest.mark.slow
 def test_files_that_include_each_other_twice_do_not_multiply_forever() -> None:
     files: dict[str, str | bytes] = {
         f"/e/{i}.conf": f"include {i + 1}.conf\ninclude {i + 1}.conf" for i in range(30)
@@ -737,6 +738,7 @@ def test_a_relative_main_file_starts_at_the_given_directory() -> None:
 # Limits
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "text",
     [
@@ -771,6 +773,7 @@ def test_a_hopeless_file_is_left_with_few_diagnostics_in_little_time(text: bytes
     assert len(reading.diagnostics) < 120
 
 
+@pytest.mark.slow
 def test_a_hopeless_file_that_is_included_for_ever_is_left_as_well() -> None:
     included = {"/e/s": "$A=${A}x${A}\n" + "${A}\n" * 30}
     reading, calls = read_counting_calls("~SEQ(i,100000) include s\nend", included)

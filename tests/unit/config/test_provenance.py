@@ -88,6 +88,7 @@ def test_one_server_and_no_defaults(files: Path, capsys: pytest.CaptureFixture[s
     assert all(origin != "default" for _, origin, _, _ in found.values())
 
 
+@pytest.mark.slow
 def test_a_template(files: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (files / "lb.conf.j2").write_text("{% for x in (1, 2) %}\n# {{ x }}\n{% endfor %}\n" + TEXT)
     found = explain(capsys, "fwmark 3", "-t", str(files / "lb.conf.j2"))

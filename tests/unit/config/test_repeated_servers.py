@@ -78,6 +78,7 @@ def read(text: str, side: str, written: SettingSources | None) -> Loaded:
     return load("main.conf", Documents(files), ReadOptions(), REGISTRY, written=written)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(100))
 def test_the_result_is_that_of_reading_every_block(seed: int) -> None:
     dice = random.Random(seed)

@@ -59,6 +59,7 @@ def test_a_pattern_matches_as_glob_does(pattern: str, found: list[str]) -> None:
 NAMES = st.text("ab.[]*?-!^", min_size=1, max_size=4).filter(lambda name: name not in {".", ".."})
 
 
+@pytest.mark.sampled
 @given(st.lists(NAMES, min_size=1, max_size=6), st.text("ab.[]*?-!", min_size=1, max_size=5))
 def test_files_in_memory_match_as_real_files_do(tmp_path_factory, names: list[str], pattern: str) -> None:
     directory = tmp_path_factory.mktemp("glob")
@@ -71,6 +72,7 @@ def test_files_in_memory_match_as_real_files_do(tmp_path_factory, names: list[st
     assert memory.glob(asked) == FileSystem().glob(asked) == sorted(glob.glob(asked))
 
 
+@pytest.mark.sampled
 @given(NAMES)
 def test_an_escaped_path_matches_only_itself(name: str) -> None:
     assert Documents({f"/e/{name}": "", "/e/a": "", "/e/b": ""}).glob(escaped(f"/e/{name}")) == [f"/e/{name}"]

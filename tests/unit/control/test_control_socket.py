@@ -122,6 +122,7 @@ def test_nobody_there(tmp_path: Path) -> None:
         Client(str(tmp_path / "none")).get("/v1/status")
 
 
+@pytest.mark.slow
 def test_a_daemon_that_nobody_asks_does_not_import_aiohttp() -> None:
     program = "import sys, keepalive_py.cli.daemon; sys.exit('aiohttp' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0
@@ -131,6 +132,7 @@ def mode(path: str) -> int:
     return stat.S_IMODE(os.stat(path).st_mode)
 
 
+@pytest.mark.slow
 async def test_without_descriptors_clients_wait_and_little_is_said(rig: Rig) -> None:
     """Each failure of accept() is told to the loop, which once led to thousands a second."""
     assert (await rig.ask("GET", "/v1/status")).status == 200
@@ -193,6 +195,7 @@ async def test_members_of_the_group_can_only_read(said) -> None:
     assert said == []
 
 
+@pytest.mark.slow
 def test_a_refusal_may_come_before_the_body_was_sent(tmp_path: Path) -> None:
     path = str(tmp_path / "control.sock")
 

@@ -112,6 +112,7 @@ async def test_too_many_readers(rig: Rig) -> None:
     assert (answer.status, answer.error["code"]) == (503, "unavailable")
 
 
+@pytest.mark.slow
 async def test_who_does_not_read_is_cut_off(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """And costs no memory until then: there is one ring for all."""
     monkeypatch.setattr(application, "CHUNK_TIMEOUT", 0.2)

@@ -127,6 +127,7 @@ def free_port() -> int:
         return int(listening.getsockname()[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("identity", IDENTITIES, ids=lambda each: each.name)
 async def test_each_identity_reaches_what_its_role_allows(listeners: Listeners, identity: Identity) -> None:
     for resource in RESOURCES:
@@ -173,6 +174,7 @@ def drawn_requests() -> list[tuple[str, str, str]]:
     return drawn
 
 
+@pytest.mark.slow
 async def test_no_spelling_of_a_request_gets_more_than_its_role_allows(listeners: Listeners) -> None:
     reached = 0
     for request in drawn_requests():

@@ -65,6 +65,7 @@ async def away(tmp_path: Path, said) -> AsyncIterator[Away]:
     await remote.close()
 
 
+@pytest.mark.slow
 async def test_roles(away: Away) -> None:
     order = json.dumps({"action": "drain", "server": "10.0.0.1"}).encode()
     assert (await away.ask("GET", "/v1/live")).status == 200
@@ -106,6 +107,7 @@ async def test_the_header_that_says_how(away: Away) -> None:
     assert (await away.ask("GET", "/v1/status")).header["www-authenticate"] == "Bearer"
 
 
+@pytest.mark.slow
 async def test_tokens_are_read_again_at_a_reload(away: Away) -> None:
     Path(away.block.tokens).write_text(f"alice operator {OPERATOR}\n")  # noqa: ASYNC240
     await away.remote.configure(away.block)
@@ -121,6 +123,7 @@ async def test_a_mistake_at_a_reload_locks_nobody_out(away: Away) -> None:
     assert (await away.ask("GET", "/v1/status", READER)).status == 200
 
 
+@pytest.mark.slow
 async def test_a_mistake_is_a_problem_until_it_is_corrected(away):
     os.chmod(away.block.tokens, 0o644)
     await away.remote.configure(away.block)
@@ -161,6 +164,7 @@ async def test_one_address_does_not_get_all_connections(away: Away) -> None:
         each.close()
 
 
+@pytest.mark.slow
 async def test_a_burst_of_silent_connections_delays_no_client(away: Away) -> None:
     """The event loop does not run meanwhile, so the kernel alone accepts them."""
     address = ("127.0.0.1", away.block.listen.port)
@@ -170,6 +174,7 @@ async def test_a_burst_of_silent_connections_delays_no_client(away: Away) -> Non
         each.close()
 
 
+@pytest.mark.slow
 async def test_silent_connections_lock_nobody_out(away: Away) -> None:
     silent = [
         await asyncio.open_connection(
@@ -186,6 +191,7 @@ async def test_silent_connections_lock_nobody_out(away: Away) -> None:
         each.close()
 
 
+@pytest.mark.slow
 async def test_unknown_tokens_are_logged_and_answered_slowly(away: Away) -> None:
     loop = asyncio.get_running_loop()
     began = loop.time()
@@ -203,6 +209,7 @@ async def test_unknown_tokens_are_logged_and_answered_slowly(away: Away) -> None
     assert away.warnings[1:] == ["Control API: rejected 19 more unknown tokens, from 127.0.0.1 (19)"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs openssl(1)")
 async def test_tls(away: Away, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     certificate, key = str(tmp_path / "cert.pem"), str(tmp_path / "key.pem")
@@ -236,6 +243,7 @@ async def test_tls(away: Away, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     assert not away.remote.server.limiter.connections
 
 
+@pytest.mark.slow
 async def test_a_broken_certificate_keeps_no_token_valid(away, tmp_path):
     Path(away.block.tokens).write_text(f"alice operator {OPERATOR}\n")  # noqa: ASYNC240
     block = ControlApi(listen=away.block.listen, tokens=away.block.tokens, certificate=f"{tmp_path}/cert.pem")
@@ -243,6 +251,7 @@ async def test_a_broken_certificate_keeps_no_token_valid(away, tmp_path):
     assert [(await away.ask("GET", "/v1/status", each)).status for each in (READER, OPERATOR)] == [401, 200]
 
 
+@pytest.mark.slow
 async def test_a_certificate_is_renewed_while_a_mistake_in_the_tokens_refuses_reloads(away, tmp_path):
     certificate, key = str(tmp_path / "cert.pem"), str(tmp_path / "key.pem")
     make = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=x"

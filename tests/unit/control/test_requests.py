@@ -57,6 +57,7 @@ async def test_no_answer_may_be_kept_by_a_cache(rig: Rig) -> None:
     assert answer.header["cache-control"] == "no-store"
 
 
+@pytest.mark.slow
 async def test_who_does_not_finish_asking_is_cut_off(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection_limits, "HEAD_TIMEOUT", 0.2)
     monkeypatch.setattr(connection_limits, "SWEEP_INTERVAL", 0.05)

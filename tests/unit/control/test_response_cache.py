@@ -250,6 +250,7 @@ def hammer_with_requests(expensive, teams):
     return sent
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("teams", "share"), [(1, CALLER_SHARE), (5, REQUESTS_SHARE)])
 async def test_requests_keep_to_the_shares_of_tokens(expensive, clock, teams, share):
     sent = hammer_with_requests(expensive, teams)
@@ -258,6 +259,7 @@ async def test_requests_keep_to_the_shares_of_tokens(expensive, clock, teams, sh
     assert min(sent.values()) > 0.5 * max(sent.values())
 
 
+@pytest.mark.slow
 async def test_requests_and_responses_have_one_limit_and_both_go_on(expensive, clock):
     expensive.cost = 0.1
     sent = hammer_with_requests(expensive, 5)

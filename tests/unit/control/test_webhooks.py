@@ -167,6 +167,7 @@ async def test_a_slow_receiver_delays_nobody_and_costs_no_memory(rig: Rig, recei
     assert rig.state["lost"] == 40
 
 
+@pytest.mark.slow
 async def test_a_receiver_that_hangs_is_given_up(rig: Rig, receiver: Any) -> None:
     receiver.free.clear()
     await rig.follow(url=receiver.url, timeout=0.1, retry=0.2)

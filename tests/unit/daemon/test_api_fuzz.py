@@ -194,6 +194,7 @@ async def test_a_few_random_requests(api: Api) -> None:
     assert {status for _, status in answers} >= {200, 400, 404}
 
 
+@pytest.mark.slow
 async def test_whatever_is_asked(api: Api) -> None:
     answers = await ask_at_random(api, scale=5)
     for operation in ("POST /v1/overrides", "POST /v1/checks/run"):  # it came through to what they do
@@ -241,5 +242,6 @@ async def test_bytes_that_are_no_request(api: Api) -> None:
     assert api.mistakes == []
 
 
+@pytest.mark.slow
 def test_the_document_passes_a_validator():
     openapi_spec_validator.validate(json.loads(json.dumps(DOCUMENT)))

@@ -68,6 +68,7 @@ def mistakes(route, status, text):
     return [f"{route} {error.json_path}: {error.message[:200]}" for error in errors]
 
 
+@pytest.mark.slow
 @pytest.mark.needs(ISOLATION)
 @pytest.mark.parametrize("token", [ADMIN, SHOP])
 async def test_each_response_has_the_shape_of_its_schema(rig, remote, token):  # noqa: F811
@@ -90,6 +91,7 @@ async def test_each_response_has_the_shape_of_its_schema(rig, remote, token):  #
     assert answered >= {"status", "services", "servers", "checks", "overrides", "events"}
 
 
+@pytest.mark.slow
 def test_the_schemas_are_valid_and_refuse_a_wrong_document():
     for schema in DOCUMENT["components"]["schemas"].values():
         Draft202012Validator.check_schema(schema)

@@ -4,6 +4,7 @@ import subprocess
 import sys
 from unittest.mock import MagicMock
 
+import pytest
 from daemon_rig import virtual_server
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
@@ -34,17 +35,20 @@ MAY_BE_LATE = {
 }
 
 
+@pytest.mark.slow
 def test_the_assembly_imports_all_that_a_daemon_can_need():
     late = subprocess.check_output([sys.executable, "-c", LIST_LATE_IMPORTS], text=True).split()
     assert set(late) == MAY_BE_LATE.keys()
 
 
+@pytest.mark.slow
 def test_a_node_that_only_runs_vrrp_does_not_import_the_assembly():
     code = "import sys, keepalive_py.daemon.runtime; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True)
     assert [word for word in ("snmp", "dbus", "dataplane", "cluster", "aiohttp") if word in modules] == []
 
 
+@pytest.mark.slow
 def test_the_vrrp_process_is_forked_before_model_and_engine_are_imported():
     code = "import sys, keepalive_py.cli.first_steps; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", code], text=True).split()

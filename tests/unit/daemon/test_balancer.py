@@ -11,6 +11,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
 from daemon_rig import REFUSED, Start, config_of, virtual_server
 from until import until
 
@@ -188,6 +189,7 @@ async def test_a_refusal_has_the_table_read_again_soon(start: Start) -> None:
     assert timer.when() - asyncio.get_running_loop().time() <= FIRST_RETRY_DELAY
 
 
+@pytest.mark.slow
 async def test_what_the_kernel_refused_is_refused_the_second_time_too(start: Start, tmp_path: Path) -> None:
     kernel = MemoryDataplane()
     kernel.refuse_next(errno.ENOENT, "scheduler sh", times=9)
@@ -371,6 +373,7 @@ async def test_a_stop_removes_what_is_ours(start: Start) -> None:
     assert rig.scripts == []
 
 
+@pytest.mark.slow
 async def test_the_edited_check_of_a_failed_server_runs_at_once(start: Start) -> None:
     def with_script(command: str) -> str:
         return virtual_server(A).replace("TCP_CHECK {", f'MISC_CHECK {{\n misc_path "{command}"')
@@ -523,6 +526,7 @@ async def test_all_lines_about_a_server_carry_it_as_a_field(start, tmp_path, cap
     assert {line.get("service", "[10.0.0.1]:tcp:80") for line in about} == {"[10.0.0.1]:tcp:80"}
 
 
+@pytest.mark.slow
 async def test_a_confirmation_applies_what_was_undone(start: Start, tmp_path: Path) -> None:
     kernel = MemoryDataplane()
     kernel.refuse_next(errno.ENOENT, "scheduler sh", times=9)

@@ -103,6 +103,7 @@ async def test_the_components_get_events_after_the_table_has_changed(
     assert set(tables) == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["prepare", "configure"])
 async def test_an_exception_of_each_component_is_in_the_status_until_the_step_works(start, step):
     rig = await start(virtual_server(A))

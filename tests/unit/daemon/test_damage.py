@@ -162,6 +162,7 @@ def test_a_notify_script_may_arrive_after_the_file(edited):
     assert validate_reload(*edited(twice)).refusal
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("values", "expected"), [("{", True), (None, False)])
 def test_values_that_cannot_be_read_are_damaged_unless_they_are_deleted(tmp_path, values, expected):
     (tmp_path / "main.j2").write_text(BLOG)

@@ -93,6 +93,7 @@ READERS: list[tuple[str, Callable[[StateDirectory], object]]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "read"), READERS)
 def test_no_content_keeps_a_daemon_from_its_start(
     name: str, read: Callable[[StateDirectory], object], tmp_path: Path

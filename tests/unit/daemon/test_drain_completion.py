@@ -125,6 +125,7 @@ async def test_a_switch_that_cannot_be_set_is_a_problem_and_no_complete_drain(st
     assert [each.evidence for each in rig.components.problems() if each.kind == "flows_not_moved"] == [text]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_new", [False, True])
 async def test_an_old_kernel_keeps_the_switch_while_a_server_is_disabled(start, monkeypatch, is_new):
     calls = []

@@ -58,6 +58,7 @@ def file(tmp_path: Path) -> Path:
     return made
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_written_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 
@@ -66,6 +67,7 @@ async def test_a_file_that_is_written_is_told(watched: Watched, file: Path) -> N
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_renamed_into_place_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 
@@ -99,6 +101,7 @@ async def test_the_working_directory_is_no_pattern(watched: Watched, tmp_path: P
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_file_that_goes_and_returns_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 
@@ -108,6 +111,7 @@ async def test_a_file_that_goes_and_returns_is_told(watched: Watched, file: Path
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_many_writes_at_once_are_one_change(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 
@@ -117,6 +121,7 @@ async def test_many_writes_at_once_are_one_change(watched: Watched, file: Path) 
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 async def test_other_files_of_the_directory_are_not_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 
@@ -126,6 +131,7 @@ async def test_other_files_of_the_directory_are_not_told(watched: Watched, file:
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 async def test_a_file_that_appears_under_a_pattern_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file), str(file.parent / "conf.d" / "*.conf"), str(file.parent / "*.inc")])
 
@@ -134,6 +140,7 @@ async def test_a_file_that_appears_under_a_pattern_is_told(watched: Watched, fil
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_swapped_link_is_told(watched: Watched, tmp_path: Path) -> None:
     """As a mounted ConfigMap does it: file -> ..data/file, ..data -> a directory per version."""
     for version in ("v1", "v2"):
@@ -160,6 +167,7 @@ async def test_only_what_changes_after_follow_counts(watched: Watched, file: Pat
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 async def test_a_change_while_the_files_are_read_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
 
@@ -184,6 +192,7 @@ async def test_a_file_that_joins_a_pattern_while_the_files_are_read_is_told(watc
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_new_file_that_changes_while_it_is_read_is_told(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file)])
     old, half = file.with_name("old"), file.with_name("half")
@@ -203,6 +212,7 @@ async def test_a_new_file_that_changes_while_it_is_read_is_told(watched: Watched
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 async def test_a_change_between_reading_and_the_first_look_is_told(watched: Watched, file: Path) -> None:
     await asyncio.sleep(3 * TICK / 1e9)
     read = time.time_ns()
@@ -213,6 +223,7 @@ async def test_a_change_between_reading_and_the_first_look_is_told(watched: Watc
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pattern", ["pool.inc", "*.inc"])
 async def test_a_file_that_was_read_and_is_gone_at_the_first_look_is_told(watched, file, pattern):
     gone = file.with_name("pool.inc")
@@ -223,6 +234,7 @@ async def test_a_file_that_was_read_and_is_gone_at_the_first_look_is_told(watche
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 async def test_a_file_that_is_named_no_more_is_no_change(watched: Watched, file: Path) -> None:
     other = file.with_name("other")
     other.write_text("included until now\n")
@@ -242,6 +254,7 @@ async def test_a_file_in_a_directory_that_does_not_exist_is_no_trouble(watched: 
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 async def test_a_directory_that_comes_later_is_watched(watched: Watched, file: Path) -> None:
     later = file.parent / "later" / "on"
     watched.watch.configure([str(file), str(later / "*.conf")])
@@ -253,6 +266,7 @@ async def test_a_directory_that_comes_later_is_watched(watched: Watched, file: P
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_directory_that_a_pattern_leaves_open_is_watched(watched: Watched, file: Path) -> None:
     watched.watch.configure([str(file), str(file.parent / "*" / "on" / "lb.conf")])
     (file.parent / "web").mkdir()
@@ -265,6 +279,7 @@ async def test_a_directory_that_a_pattern_leaves_open_is_watched(watched: Watche
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_directory_that_is_replaced_is_watched(watched: Watched, tmp_path: Path) -> None:
     directory = tmp_path / "etc"
     directory.mkdir()
@@ -281,6 +296,7 @@ async def test_a_directory_that_is_replaced_is_watched(watched: Watched, tmp_pat
     await watched.nothing(file)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("which", ["Observer", "BaseObserver.schedule"])
 async def test_without_inotify_the_files_are_looked_at(
     which: str, file: Path, monkeypatch: pytest.MonkeyPatch
@@ -302,6 +318,7 @@ async def test_without_inotify_the_files_are_looked_at(
         watched.watch.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_leases", [True, False])
 @pytest.mark.parametrize("name", ["keepalived.conf", "new.conf"])
 async def test_a_change_waits_for_its_writer(watched, file, monkeypatch, has_leases, name):
@@ -318,6 +335,7 @@ async def test_a_change_waits_for_its_writer(watched, file, monkeypatch, has_lea
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_write_without_an_event_in_the_directory_is_told(watched: Watched, file: Path) -> None:
     """A hard link stands for a bind mount. Size and time stay, as with `cp -p` from a store of images."""
     outside = file.parent / "far/away/name"
@@ -332,6 +350,7 @@ async def test_a_write_without_an_event_in_the_directory_is_told(watched: Watche
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_link_behind_a_link_needs_no_poll(tmp_path: Path, file: Path) -> None:
     first, middle, heard = tmp_path / "a/b/conf", tmp_path / "c/d/conf", asyncio.Event()
     for link, target in ((first, middle), (middle, file)):
@@ -372,6 +391,7 @@ async def held_back(watched, present):
     await until(has_seen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["files", "directory", "link"])
 async def test_files_that_return_one_by_one_are_one_change(watched, deployed, tmp_path, how):
     if how == "files":
@@ -392,6 +412,7 @@ async def test_files_that_return_one_by_one_are_one_change(watched, deployed, tm
     assert sum("is gone: the reload waits" in each for each in watched.troubles) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["REMOVAL_TIME", "MAX_REMOVAL_TIME"])
 async def test_a_rename_in_two_steps_arrives_as_one(watched, deployed, monkeypatch, limit):
     deployed.pop().unlink()
@@ -409,6 +430,7 @@ async def test_a_rename_in_two_steps_arrives_as_one(watched, deployed, monkeypat
     await watched.change()
 
 
+@pytest.mark.slow
 async def test_a_refused_reload_does_not_end_the_wait(watched, deployed, tmp_path):
     for each in deployed:
         each.unlink()

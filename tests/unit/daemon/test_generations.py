@@ -50,6 +50,7 @@ def test_the_digest_tells_texts_and_names_apart() -> None:
     assert ConfigSnapshot("/z", None, {"/a": b"x"}).digest == ConfigSnapshot("/a", None, {"/a": b"x"}).digest
 
 
+@pytest.mark.slow
 def test_the_newest_are_kept_and_the_same_is_not_kept_twice(kept: Generations) -> None:
     for number, text in enumerate(["a", "b", "b", "c", "d"]):
         kept.add(capture(text), float(number), 1, 2)

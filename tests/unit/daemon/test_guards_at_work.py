@@ -92,6 +92,7 @@ async def test_a_slow_start_goes_on_by_itself_and_over_a_restart(start: Start, t
     assert again.balancer.guards._timer is None
 
 
+@pytest.mark.slow
 async def test_what_is_due_together_is_one_batch(start: Start) -> None:
     rig = await start(virtual_server(A, B, C, more="lb_algo wrr\n weight 100\n slow_start 10000"))
     clock = Clock(rig)

@@ -50,6 +50,7 @@ async def test_without_a_state_directory_all_begin_as_up(start: Start) -> None:
     assert await again.table() == {SERVICE: {f"{A}:80": 1, f"{B}:80": 1}}
 
 
+@pytest.mark.slow
 async def test_statistics_are_counted_on(start: Start, tmp_path: Path) -> None:
     rig = await start(virtual_server(A, B), state=str(tmp_path))
     await rig.fails(B)
@@ -67,6 +68,7 @@ def damaged(change: Callable[[dict[str, object]], object]) -> Callable[[bytes], 
     return spoil
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spoil", "said"),
     [
@@ -97,6 +99,7 @@ async def test_a_file_that_is_damaged_old_or_of_others_is_one_line_of_log(
     assert await again.table() == {SERVICE: {f"{A}:80": 1, f"{B}:80": 1}}
 
 
+@pytest.mark.slow
 async def test_a_change_is_on_the_disk_soon_and_many_are_one_write(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -114,6 +117,7 @@ async def test_a_change_is_on_the_disk_soon_and_many_are_one_write(
     assert os.stat(file).st_mode & 0o777 == 0o600
 
 
+@pytest.mark.slow
 async def test_a_reload_forgets_what_is_gone(start: Start, tmp_path: Path) -> None:
     rig = await start(virtual_server(A) + virtual_server(B, address="10.0.0.2"), state=str(tmp_path))
     await rig.balancer.health_store.write()

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
 
 TURN_LIMIT = 0.05  # seconds of processor time
@@ -182,6 +184,7 @@ def run_among_clients(directory: Path) -> dict[str, Any]:
     return dict(json.loads(out))
 
 
+@pytest.mark.slow
 def test_checks_do_not_notice(tmp_path: Path) -> None:
     found = run_among_clients(tmp_path)
     assert found["mistakes"] == []

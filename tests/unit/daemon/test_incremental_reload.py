@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from pathlib import Path
 
+import pytest
 from daemon_rig import Rig, Start, virtual_server
 
 from keepalive_py.control.reloads import ReloadRequest
@@ -21,6 +22,7 @@ async def reload(rig: Rig, text: str) -> None:
     await rig.runtime.life_cycle.submit(ReloadRequest()).result()
 
 
+@pytest.mark.slow
 async def test_unchanged_virtual_servers_keep_their_state(start: Start) -> None:
     texts = [virtual_server(*SERVERS[:2], address=vip) for vip in VIPS[:3]]
     rig = await start("".join(texts), detail=0)
@@ -35,6 +37,7 @@ async def test_unchanged_virtual_servers_keep_their_state(start: Start) -> None:
     assert not [line for line in rig.lines[count:] if VIPS[0] in line]
 
 
+@pytest.mark.slow
 async def test_a_reload_without_changes_repairs_the_table(start: Start) -> None:
     text = virtual_server(*SERVERS[:2])
     rig = await start(text)

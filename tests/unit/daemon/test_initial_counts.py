@@ -3,6 +3,7 @@
 import re
 from pathlib import Path
 
+import pytest
 from daemon_rig import virtual_server
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -33,6 +34,7 @@ def test_each_class_of_health_event_is_listed():
     assert {kind(cls.__name__) for cls in counted} == set(initial_counts.HEALTH_EVENTS)
 
 
+@pytest.mark.slow
 def test_each_kind_that_the_source_records_is_listed():
     recorded = literals(r'(?:event_log\.record|\.log_event)\(\s*"(\w+)"', SOURCE)
     recorded |= literals(r'self\._report\(\s*"(\w+)"', SOURCE / "daemon/overrides")

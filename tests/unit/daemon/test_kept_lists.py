@@ -125,6 +125,7 @@ def node(tmp_path, monkeypatch):
     return Node(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ACCIDENTS)
 async def test_every_start_keeps_the_list_until_it_returns(node, name):
     files, accident = ACCIDENTS[name]
@@ -139,6 +140,7 @@ async def test_every_start_keeps_the_list_until_it_returns(node, name):
         assert (await node.reload(files), node.state()) == (None, (OFFICE, False))
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ACCIDENTS)
 async def test_a_reload_refuses_the_accident_and_holds_the_files(node, name):
     files, accident = ACCIDENTS[name]
@@ -148,6 +150,7 @@ async def test_a_reload_refuses_the_accident_and_holds_the_files(node, name):
         assert admitted(load_at_start(node.runtime.options, read_only=True).config) == OFFICE
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("name", ON_PURPOSE)
 async def test_a_start_opens_a_service_whose_list_was_taken_off(node, name):
     files, change = ON_PURPOSE[name]
@@ -155,6 +158,7 @@ async def test_a_start_opens_a_service_whose_list_was_taken_off(node, name):
     assert await node.restart(change) == (EVERYBODY, False)
 
 
+@pytest.mark.slow
 async def test_a_link_to_dev_null_takes_the_list_off(node):
     await node.restart(IN_SIDE)
     node.write({SIDE: None})
@@ -162,6 +166,7 @@ async def test_a_link_to_dev_null_takes_the_list_off(node):
     assert await node.restart({}) == (EVERYBODY, False)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "removal"),
     [("an emptied list", {MAIN: EMPTY + service()}), ("a deleted side file", {SIDE: "#\n"})],
@@ -172,16 +177,19 @@ async def test_removing_the_keyword_ends_a_kept_list(node, name, removal):
     assert await node.restart(removal) == (EVERYBODY, False)
 
 
+@pytest.mark.slow
 async def test_one_accident_after_another_keeps_the_list(node):
     for files in (IN_SIDE, {SIDE: EMPTY + EXTENSION}, {SIDE: None}, {SIDE: EMPTY + EXTENSION}):
         assert (await node.restart(files))[0] == OFFICE
 
 
+@pytest.mark.slow
 async def test_a_service_that_a_broken_list_has_closed_is_not_opened(node):
     await node.restart({MAIN: LIST.replace("/16", "/61") + service(ATTACHED)})
     assert await node.restart({MAIN: EMPTY + service(ATTACHED)}) == ([], True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["an emptied list", "a deleted side file"])
 async def test_other_edits_go_on_and_only_a_confirmation_of_its_own_drops_the_list(node, name):
     for files in ACCIDENTS[name]:
@@ -204,6 +212,7 @@ async def test_other_edits_go_on_and_only_a_confirmation_of_its_own_drops_the_li
     assert await node.restart({}) == (EVERYBODY, False)
 
 
+@pytest.mark.slow
 async def test_a_confirmation_of_the_same_files_outlasts_a_restart(node):
     for files in ACCIDENTS["an emptied list"]:
         await node.restart(files)
@@ -212,6 +221,7 @@ async def test_a_confirmation_of_the_same_files_outlasts_a_restart(node):
     assert await node.restart({}) == (EVERYBODY, False)
 
 
+@pytest.mark.slow
 async def test_a_hold_runs_the_generation_with_its_kept_list(node):
     for files in ACCIDENTS["a deleted side file"]:
         await node.restart(files)
@@ -220,6 +230,7 @@ async def test_a_hold_runs_the_generation_with_its_kept_list(node):
     assert await node.restart({}) == (OFFICE, True)
 
 
+@pytest.mark.slow
 async def test_a_template_whose_values_lose_their_entries_keeps_the_list(node):
     template, values = node.directory / "main.j2", node.directory / "values.json"
     entries = "{% for each in office %}\n{{ each }}\n{% endfor %}\n"

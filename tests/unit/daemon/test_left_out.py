@@ -43,6 +43,7 @@ async def test_a_missing_key_is_critical_until_it_is_there(running, tmp_path):
     assert running.config.vrrp_instances["V"].hmac.can_sign
 
 
+@pytest.mark.slow
 async def test_a_retry_takes_no_script_that_others_can_change(running, tmp_path):
     (tmp_path / "script").write_text("#!/bin/sh\n")
     (tmp_path / "script").chmod(0o777)

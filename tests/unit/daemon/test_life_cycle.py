@@ -106,6 +106,7 @@ async def rolled_back(node):
     return node
 
 
+@pytest.mark.slow
 async def test_a_start_holds_a_damaged_file_until_that_file_changes(node):
     node.edit("blog", 2, DAMAGE)
     assert node.at_start() == [2, 1]  # as keepalived does
@@ -117,11 +118,13 @@ async def test_a_start_holds_a_damaged_file_until_that_file_changes(node):
     assert node.at_start() == [4, 3]
 
 
+@pytest.mark.slow
 async def test_a_start_runs_a_refused_file_that_is_not_damaged(node):
     node.edit("blog", 2, "wrong\n")
     assert (await node.reload(), node.holds(), node.at_start()) == ("refused", [], [2, 1])
 
 
+@pytest.mark.slow
 async def test_the_other_files_of_an_edit_are_free_when_its_damage_is_repaired(node):
     node.edit("blog", 2, DAMAGE)
     node.edit("shop", 2)
@@ -130,18 +133,21 @@ async def test_the_other_files_of_an_edit_are_free_when_its_damage_is_repaired(n
     assert node.at_start() == [2, 2]
 
 
+@pytest.mark.slow
 async def test_a_confirmation_lets_a_start_run_the_files(node):
     node.edit("blog", 2, DAMAGE)
     await node.reload()
     assert (await node.reload(confirm=True), node.at_start()) == ("accepted", [2, 1])
 
 
+@pytest.mark.slow
 async def test_the_refusal_of_a_publication_counts_too(node):
     node.edit("blog", 2, DAMAGE)
     assert await node.requests.refusal_of_files()
     assert node.at_start() == [1, 1]
 
 
+@pytest.mark.slow
 async def test_a_change_that_needs_a_restart_is_held_only_for_its_damage(node):
     node.edit("blog", 2, NEEDS_RESTART + "wrong\n")
     assert (await node.reload(), node.at_start()) == ("needs_restart", [2, 1])
@@ -150,6 +156,7 @@ async def test_a_change_that_needs_a_restart_is_held_only_for_its_damage(node):
     assert (await node.reload(confirm=True), node.at_start()) == ("needs_restart", [2, 1])
 
 
+@pytest.mark.slow
 async def test_no_hold_starts_a_node_without_its_main_file(node):
     (node.directory / "team-blog.conf").unlink()
     await node.try_files(FAILURE)
@@ -158,6 +165,7 @@ async def test_no_hold_starts_a_node_without_its_main_file(node):
     assert load_at_start(node.runtime.options, read_only=True).config is None
 
 
+@pytest.mark.slow
 async def test_a_deleted_file_is_held_only_while_it_is_included(node):
     (node.directory / "team-blog.conf").unlink()
     await node.try_files(FAILURE)
@@ -166,6 +174,7 @@ async def test_a_deleted_file_is_held_only_while_it_is_included(node):
     assert node.at_start() == []
 
 
+@pytest.mark.slow
 async def test_an_upgrade_asks_the_components_about_an_edit_that_no_reload_has_seen(node, monkeypatch):
     review = mock.AsyncMock(return_value=[Reason(ReasonKind.HOST_LOSS, "a check cannot run")])
     monkeypatch.setattr(node.runtime.basic.node, "review_reload", review)
@@ -173,12 +182,14 @@ async def test_an_upgrade_asks_the_components_about_an_edit_that_no_reload_has_s
     assert "a check cannot run" in await node.runtime.upgrade_blocker()
 
 
+@pytest.mark.slow
 async def test_an_upgrade_neither_applies_nor_holds_refused_files(node):
     node.edit("blog", 2, DAMAGE)
     assert "virtual_servre" in await node.runtime.upgrade_blocker()
     assert (node.at_start(), node.at_start(is_upgrade=True)) == ([2, 1], [1, 1])
 
 
+@pytest.mark.slow
 async def test_a_hold_does_not_keep_an_upgrade_out(node, monkeypatch):
     monkeypatch.setattr(upgrade, "find_blocker", mock.AsyncMock(return_value=""))
     node.edit("blog", 2, DAMAGE)
@@ -193,6 +204,7 @@ async def test_without_saved_generations_a_failed_edit_keeps_an_upgrade_out(node
     assert "has failed its trial" in await node.runtime.upgrade_blocker()
 
 
+@pytest.mark.slow
 async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(rolled_back):
     node = rolled_back
     assert "an operator went back to generation 1" in await node.signal()
@@ -205,11 +217,13 @@ async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(roll
     assert (await node.reload(confirm=True), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
 
 
+@pytest.mark.slow
 async def test_a_direct_reload_of_the_unchanged_files_returns_to_them(rolled_back):
     await rolled_back.signal()
     assert (await rolled_back.reload(), rolled_back.at_start()) == ("accepted", [2, 1])
 
 
+@pytest.mark.slow
 async def test_a_rollback_ends_with_a_change_of_its_files(rolled_back):
     rolled_back.edit("blog", 3)
     assert (rolled_back.at_start(), await rolled_back.signal()) == ([3, 1], "")
@@ -217,6 +231,7 @@ async def test_a_rollback_ends_with_a_change_of_its_files(rolled_back):
     assert (rolled_back.at_start(), await rolled_back.signal()) == ([2, 1], "")
 
 
+@pytest.mark.slow
 async def test_a_failed_correction_does_not_end_a_rollback(rolled_back):
     rolled_back.edit("blog", 3)
     await rolled_back.try_files(FAILURE)
@@ -224,6 +239,7 @@ async def test_a_failed_correction_does_not_end_a_rollback(rolled_back):
     assert "held by a rollback" in await rolled_back.signal()
 
 
+@pytest.mark.slow
 async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
     rolled_back.edit("shop", 3)
     path = rolled_back.directory / "team-shop.conf"
@@ -233,6 +249,7 @@ async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
     assert (await go_back(rolled_back.requests, path), rolled_back.at_start()) == ("", [1, 3])
 
 
+@pytest.mark.slow
 async def test_only_a_start_makes_a_hold_critical(rolled_back):
     def severities(runtime):
         return [each.severity for each in runtime.components.problems() if each.kind == "config_on_hold"]
@@ -246,6 +263,7 @@ async def test_only_a_start_makes_a_hold_critical(rolled_back):
     assert severities(rolled_back.runtime) == []
 
 
+@pytest.mark.slow
 async def test_the_remedy_of_a_hold_fits_its_cause(rolled_back):
     def remedy():
         problems = rolled_back.runtime.components.problems()
@@ -262,6 +280,7 @@ async def test_the_remedy_of_a_hold_fits_its_cause(rolled_back):
     assert remedy() == "correct the files, and reload with --trial"
 
 
+@pytest.mark.slow
 async def test_a_hold_suggests_no_confirmation_that_would_be_refused(node):
     node.main.write_text("virtual_server 192.0.2.10 80 {\n real_server\n")
     await node.signal()
@@ -272,6 +291,7 @@ async def test_a_hold_suggests_no_confirmation_that_would_be_refused(node):
     assert (await node.reload(confirm=True), node.running()) == ("refused", [1, 1])
 
 
+@pytest.mark.slow
 async def test_the_effects_of_a_failed_edit_can_be_accepted_after_the_files_were_restored(node):
     node.edit("blog", 2)
     await node.try_files(FAILURE)
@@ -282,6 +302,7 @@ async def test_the_effects_of_a_failed_edit_can_be_accepted_after_the_files_were
     assert node.accepted == [(), FAILURE.effects]
 
 
+@pytest.mark.slow
 async def test_a_refused_reload_reopens_the_log(node):
     reloader = node.runtime.reloader
     reloader.options = replace(reloader.options, log_file="log")
@@ -290,6 +311,7 @@ async def test_a_refused_reload_reopens_the_log(node):
         assert (await node.reload(), reopen.call_count) == ("refused", 1)
 
 
+@pytest.mark.slow
 async def test_a_failed_edit_waits_for_a_confirmation_whatever_other_teams_do(node):
     node.edit("blog", 2)
     await node.try_files(FAILURE)
@@ -299,6 +321,7 @@ async def test_a_failed_edit_waits_for_a_confirmation_whatever_other_teams_do(no
     assert (await node.reload(confirm=True), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
 
 
+@pytest.mark.slow
 async def test_only_the_effects_of_the_same_edit_are_accepted_and_only_on_request(node):
     node.edit("blog", 2)
     await node.try_files(FAILURE, accept=True)
@@ -309,6 +332,7 @@ async def test_only_the_effects_of_the_same_edit_are_accepted_and_only_on_reques
     assert (node.accepted, node.running()) == ([(), (), FAILURE.effects, ()], [2, 1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("verdict", "end"), [(TrialResult(), [2, 3]), (FAILURE, [1, 1])])
 async def test_a_reload_waits_for_a_trial_and_a_start_does_not_run_it(node, verdict, end):
     node.edit("blog", 2)
@@ -324,6 +348,7 @@ async def test_a_reload_waits_for_a_trial_and_a_start_does_not_run_it(node, verd
     assert (node.running(), node.at_start()) == (end, end)
 
 
+@pytest.mark.slow
 async def test_a_program_that_keeps_holds_does_not_apply_a_failed_edit_with_its_own(node):
     node.edit("blog", 2)
     trial = await node.begin_trial()
@@ -341,6 +366,7 @@ async def test_a_program_that_keeps_holds_does_not_apply_a_failed_edit_with_its_
     assert (await node.requests.apply(confirm=False, keep_holds=True))["state"] == "accepted"
 
 
+@pytest.mark.slow
 async def test_a_rollback_fails_the_trial(node):
     node.edit("blog", 2)
     trial = await node.begin_trial()
@@ -349,12 +375,14 @@ async def test_a_rollback_fails_the_trial(node):
     assert (await node.reload(), node.running()) == ("failed", [1, 1])
 
 
+@pytest.mark.slow
 async def test_a_refused_reload_is_not_watched(node):
     node.edit("blog", 2, "wrong\n")
     assert (await node.try_files(TrialResult()))["trial"]["failure"].startswith("reload refused: ")
     assert node.accepted == []
 
 
+@pytest.mark.slow
 async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
     install = mock.AsyncMock(side_effect=OSError(30, "Read-only file system"))
     reload = node.requests.submit(
@@ -363,6 +391,7 @@ async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
     assert (await reload.result()).failure == "/shared.conf: Read-only file system"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", ["", "wrong\n", "virtual_server {\n", "includer /nowhere\n"])
 async def test_a_rollback_takes_only_the_shared_file(node, mistake):
     node.edit("blog", 2, mistake)
@@ -383,6 +412,7 @@ async def test_a_rollback_may_have_only_the_losses_that_it_had_here(node):
     assert (await go_back(node.requests, node.directory / "team-shop.conf"), node.running()) == ("", [1, 2])
 
 
+@pytest.mark.slow
 async def test_a_rollback_takes_the_edit_of_another_file_that_it_needs(node):
     node.edit("shop", "$WEIGHT")
     assert "reload refused" in await go_back(node.requests, node.directory / "team-shop.conf")
@@ -390,6 +420,7 @@ async def test_a_rollback_takes_the_edit_of_another_file_that_it_needs(node):
     assert (await go_back(node.requests, node.directory / "team-shop.conf"), node.running()) == ("", [1, 7])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("edit", [service("blog", 9), "{% broken"])
 async def test_shared_values_go_back_with_the_template_that_runs(tmp_path, edit):
     template, values = tmp_path / "main.j2", tmp_path / "values.json"
@@ -402,6 +433,7 @@ async def test_shared_values_go_back_with_the_template_that_runs(tmp_path, edit)
         assert weights(daemon.runtime.running.loaded) == [2]
 
 
+@pytest.mark.slow
 async def test_a_failed_edit_of_two_files_stays_held_if_one_is_only_reverted(node):
     node.edit("blog", 2)
     node.edit("shop", 2)
@@ -412,6 +444,7 @@ async def test_a_failed_edit_of_two_files_stays_held_if_one_is_only_reverted(nod
     assert await node.reload() == "failed"
 
 
+@pytest.mark.slow
 async def test_a_failed_edit_is_held_until_each_of_its_files_has_changed(node):
     node.edit("blog", 2)
     node.edit("shop", 2)
@@ -422,6 +455,7 @@ async def test_a_failed_edit_is_held_until_each_of_its_files_has_changed(node):
     assert await node.reload() == "accepted"
 
 
+@pytest.mark.slow
 async def test_the_reload_of_a_reverted_edit_ends_its_trial(node):
     node.edit("blog", 2)
     trial = await node.begin_trial()
@@ -442,6 +476,7 @@ async def watched(node):
     return node
 
 
+@pytest.mark.slow
 async def test_each_trial_of_an_edit_that_the_watch_has_applied_fails(watched):
     for _ in range(2):
         status = await watched.requests.try_files(1, confirm=False)
@@ -451,6 +486,7 @@ async def test_each_trial_of_an_edit_that_the_watch_has_applied_fails(watched):
         await watched.signal()
 
 
+@pytest.mark.slow
 async def test_a_trial_that_comes_before_the_watch_counts(watched):
     watched.edit("shop", 2)
     trial = (await watched.try_files(TrialResult()))["trial"]
@@ -459,6 +495,7 @@ async def test_a_trial_that_comes_before_the_watch_counts(watched):
     assert (await watched.try_files(TrialResult()))["trial"]["state"] == "passed"
 
 
+@pytest.mark.slow
 async def test_a_rollout_goes_on_to_a_node_that_can_try_what_the_watch_has_applied(watched):
     path = watched.directory / "team-blog.conf"
     shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
@@ -485,6 +522,7 @@ async def test_the_hint_of_a_rollback_releases_a_file_that_is_right(node):
     assert (await node.signal(), node.running()) == ("", [2, 1])
 
 
+@pytest.mark.slow
 async def test_a_start_under_a_rollback_offers_no_confirmation(rolled_back):
     rolled_back.runtime.running.replace(load_at_start(rolled_back.runtime.options))
     await rolled_back.runtime.life_cycle.recall()
@@ -492,6 +530,7 @@ async def test_a_start_under_a_rollback_offers_no_confirmation(rolled_back):
     assert not any("--confirm" in problem.remedy for problem in rolled_back.runtime.components.problems())
 
 
+@pytest.mark.slow
 async def test_a_hint_for_a_typo_says_which_held_edit_a_confirmation_brings_back(rolled_back):
     rolled_back.edit("shop", 3, "wrong\n")
     remedy = (await rolled_back.requests.preview())["remedy"]
@@ -499,6 +538,7 @@ async def test_a_hint_for_a_typo_says_which_held_edit_a_confirmation_brings_back
     assert f"brings back the edit of {rolled_back.directory}/team-blog.conf" in remedy
 
 
+@pytest.mark.slow
 async def test_a_program_is_told_what_its_confirmation_brings_back(rolled_back):
     rolled_back.edit("blog", 2, "# an edit by the program\n")
     remedy = (await rolled_back.requests.apply(confirm=False, keep_holds=True))["refused"]["remedy"]
@@ -506,12 +546,14 @@ async def test_a_program_is_told_what_its_confirmation_brings_back(rolled_back):
     assert (await rolled_back.reload(confirm=True), rolled_back.running()) == ("accepted", [2, 1])
 
 
+@pytest.mark.slow
 async def test_a_reload_says_that_the_kernel_has_refused_a_step(node, monkeypatch):
     monkeypatch.setattr(node.runtime.reloader, "apply", mock.AsyncMock(return_value="add 10.0.0.1:80: EPERM"))
     status = await node.requests.apply(confirm=False)
     assert status["warnings"] == [f"{NOT_IN_EFFECT}: the kernel has refused a step: add 10.0.0.1:80: EPERM"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("origin", VersionOrigin)
 async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, origin):
     node.edit("shop", 3)

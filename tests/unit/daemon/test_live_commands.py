@@ -62,6 +62,7 @@ async def ask(rig: Rig, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> A
     await control.close()
 
 
+@pytest.mark.slow
 async def test_an_override_says_that_it_does_not_reach_the_peers(rig, ask):
     assert "node" not in (await ask("drain", A))[1]
     await ask("undrain", A)
@@ -87,6 +88,7 @@ async def run_printed_commands(ask, text):
     return [(await ask(*words[1:]))[0] for words in commands]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("other_reason", ["job 101", "-it's $(odd)"])
 @pytest.mark.parametrize(
     ("other", "own"),
@@ -105,6 +107,7 @@ async def test_undrain_fails_while_another_drain_keeps_its_target_out(rig, ask, 
     assert await ask("overrides") == (0, "no overrides\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("target", "expected"), [(SERVER_A, 0), (THE_NODE, 5), (THE_VIP, 5)])
 @pytest.mark.parametrize("form", [(), ("--json",)])
 async def test_undrain_with_a_reason_fails_only_for_addresses(rig, ask, target, expected, form):
@@ -137,6 +140,7 @@ async def test_a_drain_of_one_address_among_several_is_named_and_no_failure(rig,
     assert (status, "but this still holds: 192.0.2.1: drained" in text) == (0, True)
 
 
+@pytest.mark.slow
 async def test_a_remaining_disable_is_named_and_no_failure(ask):
     await ask("disable", A, "--reason", "disk")
     await ask("drain", A)
@@ -223,6 +227,7 @@ async def test_why_a_server_is_down(rig: Rig, ask: Ask) -> None:
     assert (await ask("why", "10.9.9.9"))[0] == 1
 
 
+@pytest.mark.slow
 async def test_a_service_that_nobody_serves_is_named(ask: Ask) -> None:
     _, text = await ask("drain", A, "--reason", "disk")
     await ask("drain", B, "--force")
@@ -249,6 +254,7 @@ async def test_tables(rig: Rig, ask: Ask) -> None:
     assert B not in text
 
 
+@pytest.mark.slow
 async def test_json_everywhere(ask: Ask) -> None:
     for words in (
         ("status",),
@@ -277,6 +283,7 @@ async def test_checks_now(rig: Rig, ask: Ask) -> None:
     assert (status, "there is no running check of `10.9.9.9`" in text) == (1, True)
 
 
+@pytest.mark.slow
 async def test_a_drain_that_waits(rig: Rig, ask: Ask) -> None:
     ((key, _),) = (await rig.dataplane.read()).items()
     endpoint = Endpoint(parse_address(A), 80)
@@ -297,6 +304,7 @@ async def test_a_drain_that_waits(rig: Rig, ask: Ask) -> None:
     assert "no overrides" in (await ask("overrides"))[1]
 
 
+@pytest.mark.slow
 async def test_concurrent_drains_of_addresses_lose_nothing(rig: Rig, ask: Ask, tmp_path: Path) -> None:
     vips = [f"192.0.2.{number}" for number in range(1, 9)]
     await Announced(rig, *vips).drains.load(str(tmp_path))
@@ -312,6 +320,7 @@ async def test_concurrent_drains_of_addresses_lose_nothing(rig: Rig, ask: Ask, t
     assert persisted() == {*vips[1::2], "all"}
 
 
+@pytest.mark.slow
 async def test_the_daemons_refusal_is_shown(ask: Ask) -> None:
     await ask("disable", A)
     status, text = await ask("disable", B)

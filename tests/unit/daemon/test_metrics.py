@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import pytest
 from daemon_rig import Rig, Start, virtual_server
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -176,6 +177,7 @@ async def test_late_checks_are_a_problem(start, monkeypatch):
     assert [each for each in await measured(rig) if ("kind", "checks_late") in each[1]]
 
 
+@pytest.mark.slow
 async def test_drift_and_foreign_services_are_counted_beyond_those_that_the_status_lists(start):
     rig = await start("".join(virtual_server(A, address=f"10.0.0.{number}") for number in range(1, 121)))
     await rig.dataplane.apply([DeleteService(each) for each in await rig.dataplane.read()])

@@ -119,6 +119,7 @@ async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_p
     assert len(late.balancer.writer.mirror.present) == 1
 
 
+@pytest.mark.slow
 async def test_readers_start_one_balancer_even_if_the_first_gives_up(late):
     await late.life_cycle.submit(ReloadRequest()).result()
     first, second = (asyncio.create_task(late.require_assembly()) for _ in range(2))

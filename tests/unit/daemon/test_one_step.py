@@ -19,6 +19,7 @@ def services(*ports):
     return "".join(f"virtual_server {VIP} {port} {{\n{body}}}\n" for port in ports)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after", [(80,), (82,), (82, 80)])
 async def test_the_address_stays_when_its_services_change(mock_daemon, monkeypatch, after):
     lb = await mock_daemon(ANNOUNCER + VRRP % 81 + services(80, 81))

@@ -140,6 +140,7 @@ async def test_it_outlives_a_reload(start: Start) -> None:
     assert (await rig.table())[VS] == {f"{A}:80": 0, f"{B}:80": 1}
 
 
+@pytest.mark.slow
 async def test_it_outlives_a_restart(start: Start, tmp_path: Path) -> None:
     state = str(tmp_path / "state")
     rig = await start(TWO, state=state)
@@ -153,6 +154,7 @@ async def test_it_outlives_a_restart(start: Start, tmp_path: Path) -> None:
     assert (override.by, override.reason) == ("alice", "disk")
 
 
+@pytest.mark.slow
 async def test_a_damaged_memory_is_no_memory(start: Start, tmp_path: Path) -> None:
     state = str(tmp_path / "state")
     StateDirectory(state).save(
@@ -250,6 +252,7 @@ async def test_an_address_that_is_not_announced(announced: tuple[Rig, Announced]
     assert work.woken == 0
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_back_off")
 async def test_what_could_not_be_written_down_is_said_and_written_later(
     start: Start, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -220,6 +220,7 @@ async def test_only_the_token_that_has_set_weight_0_replaces_it(
     assert await weight(rig) == expected
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", [{}, NODE])
 async def test_the_limit_of_an_author_evicts_nothing_and_spares_others(start: Start, target) -> None:
     rig = await start(TWO)
@@ -236,6 +237,7 @@ async def test_the_limit_of_an_author_evicts_nothing_and_spares_others(start: St
         assert await weight(rig) is None
 
 
+@pytest.mark.slow
 async def test_a_longer_stored_list_loads_whole_and_costs_linear_work(
     start: Start, tmp_path: Path, monkeypatch
 ) -> None:
@@ -283,6 +285,7 @@ async def test_the_list_has_the_covered_ones_and_their_connections(start: Start)
     assert shown == [("repair", False, 0), ("deployment", True, 0)]
 
 
+@pytest.mark.slow
 async def test_all_survive_a_restart_and_an_earlier_release_reads_the_prevailing_one(
     start: Start, tmp_path: Path
 ) -> None:
@@ -297,6 +300,7 @@ async def test_all_survive_a_restart_and_an_earlier_release_reads_the_prevailing
     assert await weight(again) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("target", [NODE, {"server": "", "vip": "192.0.2.1"}])
 async def test_a_deployment_leaves_the_longer_drain_of_an_address(
     start: Start, target: dict[str, Any]

@@ -63,6 +63,7 @@ async def ask(port: int, reader: int) -> int:
     return int(answer.split()[1])
 
 
+@pytest.mark.slow
 async def test_many_readers_cost_a_small_share_of_the_processor(
     lb: Daemon, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,6 +92,7 @@ async def test_many_readers_cost_a_small_share_of_the_processor(
     assert len(computed) < READERS * QUESTIONS / 10
 
 
+@pytest.mark.slow
 async def test_a_reload_that_the_api_has_not_asked_for_ends_the_shared_answers(lb, port, monkeypatch):
     monkeypatch.setattr("keepalive_py.control.http.response_cache.MIN_LIFETIME", 600)
     monkeypatch.setattr("keepalive_py.control.http.response_cache.MIN_COST", 0)
@@ -116,6 +118,7 @@ def with_own_time(coroutine):
         yield awaited
 
 
+@pytest.mark.slow
 async def test_resources_that_are_not_limited_cost_next_to_nothing(lb: Daemon) -> None:
     """Whatever the number of servers, and with a full journal."""
     journal = lb.balancer.event_log

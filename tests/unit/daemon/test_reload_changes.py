@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from daemon_rig import config_of, virtual_server
 from hypothesis import given
 from hypothesis import strategies as st
@@ -18,6 +19,7 @@ def config(addresses: list[int]) -> Config:
     return config_of("".join(virtual_server("192.0.2.1", address=f"10.0.0.{each}") for each in addresses))
 
 
+@pytest.mark.sampled
 @given(numbers, numbers, st.integers(1, 5))
 def test_every_virtual_server_has_its_turn_once_and_twins_together(
     before: list[int], after: list[int], size: int

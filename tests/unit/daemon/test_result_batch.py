@@ -29,6 +29,7 @@ async def test_no_waiting_result_is_lost(start, end):
     assert await rig.table() == {"TCP 10.0.0.1:80": {f"{C}:80": 1}}
 
 
+@pytest.mark.slow
 async def test_a_failure_does_not_wait_with_the_first_successes(start, tmp_path, monkeypatch):
     monkeypatch.setattr("keepalive_py.daemon.balancer.health_store.CONFIRMATION_DELAY", 999.0)
     monkeypatch.setattr("keepalive_py.daemon.balancer.health_store.WRITE_DELAY", 0.01)

@@ -37,6 +37,7 @@ def test_the_same_may_follow(read: Callable[[str], LoadedConfig]) -> None:
     assert why(read(GOOD), read(GOOD)) == ""
 
 
+@pytest.mark.slow
 def test_a_new_error_may_not_and_an_old_one_may_stay(read: Callable[[str], LoadedConfig]) -> None:
     assert "1 new error(s), the first: " in why(read(GOOD), read(GOOD + ERROR))
     assert why(read(GOOD + ERROR), read("\n\n" + GOOD + ERROR)) == ""
@@ -76,6 +77,7 @@ def checked(path: Path) -> str:
     return f"global_defs {{\n reload_check_config {path}\n}}\n{GOOD}"
 
 
+@pytest.mark.slow
 async def test_a_preview_says_what_a_reload_would(start: Start, tmp_path: Path) -> None:
     rig = await start(checked(tmp_path / "log"))
     for text in ("instance blue\n" + checked(tmp_path / "log"), "virtual_server 10.0.0.1 eighty {\n}\n"):
@@ -86,6 +88,7 @@ async def test_a_preview_says_what_a_reload_would(start: Start, tmp_path: Path) 
         assert preview["refused"] == rig.runtime.life_cycle.rejected.verdict.refusal != ""
 
 
+@pytest.mark.slow
 async def test_reload_check_config_refuses_what_minus_t_would_not_end_well_with(
     start: Start, tmp_path: Path
 ) -> None:

@@ -120,6 +120,7 @@ def test_a_name_that_could_mean_something_else_is_an_error(name, tmp_path, capsy
     assert "lb.conf:6" in "".join(capsys.readouterr())
 
 
+@pytest.mark.slow
 async def test_lists_show_the_name_and_select_by_it(ask):
     for command in ("services", "servers", "checks"):
         selection = ["shop"] if command == "services" else ["--service", "shop"]
@@ -165,6 +166,7 @@ async def test_events_and_metrics_have_the_name_and_the_log_does_not(rig, ask):
     assert 'keepalive_service_info{service="[10.0.0.3]' not in metrics
 
 
+@pytest.mark.slow
 async def test_a_reload_renames_a_service_and_changes_nothing_else(rig, ask):
     before = await rig.table()
     rig.runtime.set_config(Path(rig.runtime.options.config_file), TEXT.replace("name shop", "name store"))
@@ -175,6 +177,7 @@ async def test_a_reload_renames_a_service_and_changes_nothing_else(rig, ask):
     assert (await ask("services", "store"))[1].count("store") == 2
 
 
+@pytest.mark.slow
 async def test_sessions_are_selected_by_name_and_by_spelling(rig, ask, monkeypatch, capsys):
     def session(address, port):
         client = parse_address("10.9.0.1").packed

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 MEMORY_LIMIT = 120 * 1024  # kB
 TURN_LIMIT = 0.25  # seconds of CPU; some 20 ms where the machine is idle
 
@@ -60,6 +62,7 @@ with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(timed)) as ru
 """
 
 
+@pytest.mark.slow
 def test_ten_thousand_real_servers(tmp_path: Path) -> None:
     config = tmp_path / "lb.conf"
     config.write_text("".join(virtual_server(number) for number in range(1000)))

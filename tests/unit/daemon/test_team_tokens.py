@@ -127,6 +127,7 @@ def parameters_of(operation):
     )
 
 
+@pytest.mark.slow
 @pytest.mark.needs(ISOLATION)
 async def test_every_route_of_the_document_keeps_a_limited_token_to_its_services(rig, remote):
     holder = Announced(rig, "10.0.0.1", "10.66.0.1")
@@ -207,6 +208,7 @@ async def test_a_team_sees_an_override_for_all_services_and_cannot_undo_it(rig, 
     assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scope", [{}, {"service": "shop"}], ids=["all", "shop"])
 @pytest.mark.parametrize("server", [SHARED, f"{SHARED}:80"])
 async def test_a_server_that_an_operator_has_taken_out_stays_out(rig, remote, scope, server):

@@ -311,6 +311,7 @@ async def test_a_trial_begins_after_the_first_checks_or_ten_seconds(node, checks
     assert (node.clock.elapsed, node.trial.with_quorum()) == (about(waited), [WEB])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("checks_take", "lasts", "remarks"), [(0, 1.5, 0), (4.5, 4.5, 0), (99, 61.5, 1)])
 async def test_a_trial_lasts_its_time_and_up_to_a_minute_more_for_new_checks(
     node, checks_take, lasts, remarks
@@ -347,6 +348,7 @@ async def test_a_trial_says_that_it_has_not_probed_all_servers(
     )
 
 
+@pytest.mark.slow
 async def test_servers_are_probed_again_when_the_node_has_begun_to_announce_their_address(node):
     node.addresses = [HeldAddress(VIP, AddressState.UNFIT)]
     await node.begin(service(method="DR"))

@@ -63,6 +63,7 @@ def random_pool(chance):
     return names[:cut], names[cut:], "weight 10", *(line for line in lines if chance.random() < 0.5)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KEEPALIVE_HISTORIES", 25))))
 async def test_laws_of_any_history(mock_daemon, seed):
     chance, verdicts, orders = random.Random(seed), {}, {}
@@ -186,6 +187,7 @@ async def test_a_closed_service_shows_no_weights(mock_daemon):
     assert (row["state"], row["effective_weight"], await lb.table()) == ("closed", None, {WEB: {}})
 
 
+@pytest.mark.slow
 async def test_addresses_stay_while_backups_serve(mock_daemon):
     announcer = "bgp_announcer {\nprefix 192.0.2.0/24\n}\n"
     router = "vrrp_instance v {\ninterface eth0\nvirtual_router_id 7\nvirtual_ipaddress {\n10.9.0.1\n}\n"

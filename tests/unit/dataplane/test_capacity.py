@@ -302,6 +302,7 @@ async def test_a_race_of_two_datagrams_is_no_shortage(node):
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 0, "local_ports": 0}
 
 
+@pytest.mark.slow
 async def test_drops_in_a_range_that_no_sample_shows_are_counted_and_concern_only_its_server(node):
     node.limit = 100_000
     node.add(3000, TCP, 5432, "ESTABLISHED", 1000)
@@ -327,6 +328,7 @@ async def test_drops_just_before_a_remedy_are_counted(node):
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 0, "local_ports": 64}
 
 
+@pytest.mark.slow
 async def test_ports_that_fill_quickly_are_freed_without_a_count_of_all_entries(node, monkeypatch):
     monkeypatch.setattr(kernel, "scan_all", lambda _: pytest.fail("the ports run out meanwhile"))
     monkeypatch.setattr(sessions, "_sweep", lambda family: None)
@@ -339,6 +341,7 @@ async def test_ports_that_fill_quickly_are_freed_without_a_count_of_all_entries(
     assert (node.limits, len(node.table)) == ({DNS: 60}, 5000)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("counted_before", [False, True])
 async def test_crowded_ports_are_counted_soon_after_a_burst(node, monkeypatch, counted_before):
     async def at_a_cost(namespace, work):

@@ -218,6 +218,7 @@ async def test_an_agent_that_comes_back_is_used_again(agent: Agent) -> None:
     await plane.close()
 
 
+@pytest.mark.slow
 async def test_an_agent_that_is_silent_costs_the_timeout(agent: Agent) -> None:
     plane = DpvsDataplane(DpvsAgent(agent=await agent.start(), timeout=0.05))
     await plane.open()
@@ -268,6 +269,7 @@ async def test_it_is_chosen_by_its_name_with_the_agent_of_the_configuration(agen
     await chosen.close()
 
 
+@pytest.mark.slow
 async def test_steps_of_many_services_go_out_in_order_within_each(plane: DpvsDataplane, agent: Agent) -> None:
     keys = [virtual(f"192.0.2.{i}") for i in range(1, 51)]
     local = [AddLocalAddress(key, LOCAL) for key in keys]

@@ -92,6 +92,7 @@ def by_key(listing):
     return {(item["Addr"], item["Port"], item["Proto"]): item for item in listing["Items"]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("recording", [RECORDING, ACCEPTANCE], ids=["requests", "acceptance"])
 async def test_the_imitation_gives_the_recorded_answers(agent, recording):
     records = [json.loads(line) for line in recording.read_text().splitlines()]
@@ -196,6 +197,7 @@ async def state(connect, tmp_path):
     return directory
 
 
+@pytest.mark.slow
 async def test_a_restart_writes_nothing_and_still_owns_the_addresses(agent, connect, state):
     agent.requests.clear()
     plane = await connect(state)
@@ -208,6 +210,7 @@ async def test_a_restart_writes_nothing_and_still_owns_the_addresses(agent, conn
     assert agent.addresses == {}
 
 
+@pytest.mark.slow
 async def test_a_restart_notices_what_changed_in_the_configuration_meanwhile(agent, connect, state):
     plane = await connect(state)
     (refusal,) = await plane.apply(diff(fullnat(proxy_protocol="v2"), await plane.read()))
@@ -216,6 +219,7 @@ async def test_a_restart_notices_what_changed_in_the_configuration_meanwhile(age
     assert agent.services[NAME].spec["ProxyProtocol"] == "disable"
 
 
+@pytest.mark.slow
 async def test_a_crash_after_a_write_leaves_no_old_value(agent, connect, state, monkeypatch):
     monkeypatch.setattr(state, "save", lambda *_: False)
     await sync(await connect(state), fullnat(limit_proportion=50))
@@ -223,6 +227,7 @@ async def test_a_crash_after_a_write_leaves_no_old_value(agent, connect, state, 
     assert agent.services[NAME].spec["ProxyProtocol"] == "v2"
 
 
+@pytest.mark.slow
 async def test_a_write_without_an_answer_leaves_no_old_value(agent, connect, state):
     plane = await connect(state)
     await plane.read()
@@ -242,11 +247,13 @@ async def test_a_write_without_an_answer_leaves_no_old_value(agent, connect, sta
     assert agent.services[NAME].spec["ProxyProtocol"] == "v2"
 
 
+@pytest.mark.slow
 async def test_a_restart_with_another_device_adds_the_addresses_there(agent, connect, state):
     await sync(await connect(state, vip_device="dpdk1"), fullnat(proxy_protocol="v2", limit_proportion=50))
     assert ("dpdk1", "192.0.2.1") in agent.addresses
 
 
+@pytest.mark.slow
 async def test_a_damaged_record_costs_one_write(connect, state, tmp_path):
     file = tmp_path / "dpvs_services.json"
     file.write_text(file.read_text().replace("50", '"50"'))
@@ -323,6 +330,7 @@ async def test_an_unreadable_foreign_service_does_not_hide_that_ours_is_gone(age
     assert await plane.read() == {}
 
 
+@pytest.mark.slow
 async def test_requests_never_overlap(agent, connect):
     plane, wanted = await connect(), fullnat(*(virtual(port=port) for port in range(1, 21)))
     await asyncio.gather(sync(plane, wanted), *(plane.is_dead() for _ in range(20)))

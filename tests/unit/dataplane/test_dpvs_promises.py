@@ -94,6 +94,7 @@ async def override(lb, action, weight=None, *, force=False):
 # ---------------------------------------------------------------- overrides
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "action", "weight", "refusal", "result"),
     [
@@ -121,6 +122,7 @@ async def test_an_override_that_would_break_its_promise_needs_force(
     assert weights(agent) == result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lines", "action"), [(PERSISTENT, "drain"), ("", "disable")])
 async def test_a_failed_server_is_taken_out_of_service_without_force(agent, start, lines, action):
     lb = await start(service(lines, first=CHECK))
@@ -141,6 +143,7 @@ async def test_a_weight_that_dpvs_lacks_cannot_be_forced(agent, start):
     assert weights(agent) == {A: 32767, B: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("lines", "table"), [("", {A: 0, B: 1}), (PERSISTENT, {B: 1})])
 async def test_a_failed_server_of_a_persistent_service_leaves_the_table(agent, start, lines, table):
     lb = await start(service(f"inhibit_on_failure\n{lines}", first=CHECK))
@@ -154,6 +157,7 @@ async def test_a_failed_server_of_a_persistent_service_leaves_the_table(agent, s
 # ---------------------------------------------------------------- reloads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "reason"),
     [
@@ -173,6 +177,7 @@ async def test_an_impossible_change_is_refused_and_its_remedy_works(agent, start
     assert "step_refused" not in kinds(lb)
 
 
+@pytest.mark.slow
 async def test_a_confirmation_applies_the_rest_of_a_file(agent, start):
     lb = await start(service())
     assert not await lb.reload(DPVS + service(local="10.0.0.200", first="weight 5"))
@@ -191,6 +196,7 @@ async def test_a_rollback_is_not_refused(agent, start, tmp_path):
     assert weights(agent) == {B: 1}
 
 
+@pytest.mark.slow
 async def test_a_pool_can_be_emptied_although_its_local_addresses_stay(agent, start):
     lb = await start(service("allow_empty"))
     assert await lb.reload(DPVS + re.sub(r"real_server.*?}\n", "", service("allow_empty"), flags=re.S))
@@ -198,6 +204,7 @@ async def test_a_pool_can_be_emptied_although_its_local_addresses_stay(agent, st
     assert "step_refused" not in kinds(lb)
 
 
+@pytest.mark.slow
 async def test_weight_0_in_the_file_of_a_persistent_service_needs_a_confirmation(agent, start):
     lb = await start(service(PERSISTENT))
     assert not await lb.reload(DPVS + service(PERSISTENT, first="weight 0"))
@@ -206,12 +213,14 @@ async def test_weight_0_in_the_file_of_a_persistent_service_needs_a_confirmation
     assert weights(agent) == {B: 1}
 
 
+@pytest.mark.slow
 async def test_weight_0_needs_no_confirmation_if_the_persistence_ends_too(agent, start):
     lb = await start(service(PERSISTENT))
     assert await lb.reload(DPVS + service(first="weight 0"))
     assert weights(agent) == {A: 0, B: 1}
 
 
+@pytest.mark.slow
 async def test_a_confirmation_that_would_close_a_service_is_not_recommended(agent, start):
     lb = await start(service())
     assert not await lb.reload(DPVS + service(first="uthreshold 5"))
@@ -345,6 +354,7 @@ def process(tmp_path):
 NETWORK = "address 10.0.0.254/24\nroute default via 10.0.0.9\nroute default via fe80::1 dev dpdk1"
 
 
+@pytest.mark.slow
 async def test_the_end_of_dpvs_is_seen_without_its_agent(agent, start, process):
     lb = await start(ANNOUNCER + service(), NETWORK)
     await until(lambda: is_announced(lb))
@@ -364,6 +374,7 @@ async def test_the_end_of_dpvs_is_seen_without_its_agent(agent, start, process):
     assert agent.routes == {("dpdk0", "0.0.0.0/0"): "10.0.0.9"}
 
 
+@pytest.mark.slow
 async def test_a_restart_between_two_looks_is_seen(agent, start, process):
     await start(service(), NETWORK)
     agent.restart_dpvs()
@@ -372,6 +383,7 @@ async def test_a_restart_between_two_looks_is_seen(agent, start, process):
     assert ("dpdk0", "10.0.0.254") in agent.addresses
 
 
+@pytest.mark.slow
 async def test_a_service_waits_for_the_routes_of_its_family(agent, start):
     agent.devices.remove("dpdk1")
     lb = await start(GROUP, NETWORK)

@@ -30,6 +30,7 @@ virtual_server 192.0.2.1 80 {
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_ipvs", [False, True])
 def test_former_rules_stay_only_if_they_are_right(in_ipvs):
     configs = [loaded(TEXT % values).config for values in itertools.product((5, 6), ("NAT", "FNAT"), (1, 2))]

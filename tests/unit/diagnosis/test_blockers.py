@@ -58,6 +58,7 @@ def kernel(monkeypatch):
     return dataplane
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("config", "given_up"),
     [
@@ -114,6 +115,7 @@ def test_a_program_keeps_the_addresses_on_which_it_listens(protocol, address, po
     assert list(map(str, fitness.blockers)) == given_up
 
 
+@pytest.mark.slow
 async def test_an_explicit_memory_dataplane_asks_nothing_of_the_host(kernel):
     async with run_daemon(ANNOUNCER + service(f"{A} 80"), sockets=False) as lb:
         assert (blockers(lb), kinds(lb)) == ([], [])
@@ -139,6 +141,7 @@ async def test_a_refused_service_counts_until_it_is_accepted(kernel):
         await until(lambda: not blockers(lb) and not kinds(lb))
 
 
+@pytest.mark.slow
 async def test_dead_dpvs_withdraws_and_a_dead_agent_does_not():
     agent = Agent()
     url = await agent.start()
@@ -165,6 +168,7 @@ async def test_dead_dpvs_withdraws_and_a_dead_agent_does_not():
     await agent.stop()
 
 
+@pytest.mark.slow
 async def test_a_check_that_cannot_run_is_in_status_and_metrics():
     check = "TCP_CHECK {\nbindto 198.51.100.77\nwarmup 0\ndelay_loop 0.1\n}\n"
     async with run_daemon(service(f"{A} 80", "NAT", "127.0.0.1", "127.0.0.2", more=check)) as lb:

@@ -127,6 +127,7 @@ def test_an_icmp_error_about_a_tunnel_names_the_probe_in_it(tunnel, inner):
     assert reply[:4] == (packets.Kind.NO_TUNNEL, source, target, 77)
 
 
+@pytest.mark.sampled
 @given(
     st.sampled_from([1, 6, 58]),
     st.sampled_from(["10.0.0.1", "fd00::1"]),

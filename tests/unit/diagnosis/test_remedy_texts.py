@@ -67,6 +67,7 @@ def critical_kinds_with_commands():
     return kinds
 
 
+@pytest.mark.slow
 def test_each_critical_problem_with_a_command_has_a_case():
     kinds = critical_kinds_with_commands()
     assert {

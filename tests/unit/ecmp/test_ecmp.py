@@ -35,6 +35,7 @@ def test_layer_three_does_not_look_at_ports() -> None:
     assert linux.flow_hash(one, 7) != linux.flow_hash(other, 7)
 
 
+@pytest.mark.sampled
 @given(st.integers(0, 2**31 - 1), st.lists(st.integers(1, 256), min_size=1, max_size=8))
 def test_a_choice_is_the_share_that_the_hash_falls_in(value: int, weights: list[int]) -> None:
     hops = [NextHop(str(place), weight) for place, weight in enumerate(weights)]
@@ -44,6 +45,7 @@ def test_a_choice_is_the_share_that_the_hash_falls_in(value: int, weights: list[
     assert below - 1 <= value <= above + 1
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("method", METHODS)
 def test_flows_are_spread_by_weight(method: str) -> None:
     found = shares(chooser(method, HOPS, seed=7), AMONG)
@@ -55,12 +57,14 @@ def test_a_heavier_next_hop_gets_more_with_linux() -> None:
     assert found == pytest.approx({"a": 0.25, "b": 0.75}, abs=0.04)
 
 
+@pytest.mark.slow
 def test_with_a_resilient_table_only_flows_of_the_one_that_leaves_move() -> None:
     result = move("resilient", HOPS, HOPS[1:], AMONG)
     assert result.needlessly == 0
     assert result.moved == pytest.approx(0.25, abs=0.04)
 
 
+@pytest.mark.slow
 def test_with_modulo_most_flows_move() -> None:
     assert move("modulo", HOPS, HOPS[1:], AMONG).moved == pytest.approx(0.75, abs=0.04)
 
@@ -68,6 +72,7 @@ def test_with_modulo_most_flows_move() -> None:
 NAMES = st.lists(st.sampled_from("abcdefgh"), min_size=1, max_size=8, unique=True)
 
 
+@pytest.mark.sampled
 @given(NAMES, NAMES)
 def test_a_resilient_table_changes_no_more_than_it_must(before: list[str], after: list[str]) -> None:
     buckets = 64

@@ -70,6 +70,7 @@ def refused(message, method, *arguments, **options):
     assert edits.snapshot(Path()) == before
 
 
+@pytest.mark.slow
 @pytest.mark.needs("keepalived")
 def test_an_edit_changes_only_what_it_names():
     counts = edits.run(60, players=(edits.play,))
@@ -170,6 +171,7 @@ def test_a_service_whose_check_asks_its_own_port_is_not_copied_to_another():
     assert "connect_ip 192.0.2.11" in saved("add_service", "192.0.2.11:80", like=SHOP)
 
 
+@pytest.mark.slow
 def test_a_host_is_replaced_in_all_its_services():
     MAIN.write_text(TEXT + TEXT.replace("10 80", "10 443").replace("8080", "8443"))
     saved("add_server", "10.0.0.3", like="10.0.0.1")
@@ -188,6 +190,7 @@ def test_a_server_of_direct_routing_is_found_by_its_name_in_the_api():
     assert SECOND not in saved("remove_server", "[10.0.0.2]:tcp:80")
 
 
+@pytest.mark.slow
 def test_the_side_file_follows():
     SIDE.write_text(SIDE_TEXT)
     saved("add_server", "10.0.0.3", like="10.0.0.1", service="shop")
@@ -211,6 +214,7 @@ def test_a_block_of_the_side_file_that_two_protocols_share():
     assert "10.0.0.1" not in SIDE.read_text()
 
 
+@pytest.mark.slow
 def test_keepalived_can_still_read_the_main_file():
     assert saved("set", "slow_start", 30, service=SHOP) == TEXT
     assert load(MAIN).virtual_server(SHOP).settings["slow_start"] == 30
@@ -396,6 +400,7 @@ def test_the_plain_lines_beside_a_variable_can_be_edited():
     assert len(editor.changes()) == 1
 
 
+@pytest.mark.slow
 def test_a_template_is_refused_and_its_includes_are_not():
     Path("lb.conf.j2").write_text("{# a #}\n" + TEXT.replace(SECOND, "include second.conf\n"))
     Path("second.conf").write_text(SECOND)
@@ -427,6 +432,7 @@ def test_a_copy_is_refused_for_a_line_of_any_node(line):
     )
 
 
+@pytest.mark.slow
 def test_an_include_that_services_of_different_nodes_share():
     MAIN.write_text("@lb1 include a.conf\n@lb2 include b.conf\n")
     Path("a.conf").write_text(HEAD + "include pool.conf\n}\n")
@@ -565,6 +571,7 @@ def test_the_preview_hides_secrets():
     assert "swordfish" not in shown
 
 
+@pytest.mark.slow
 def test_the_commands(capsys):
     def run(words):
         status = ctl.main(["config", *words.split(), "-f", str(MAIN)])

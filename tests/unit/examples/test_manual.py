@@ -57,6 +57,7 @@ def test_each_scheduler_and_type_of_value_is_named(name, words):
     assert [word for word in words if f"`{word}`" not in page(name)] == []
 
 
+@pytest.mark.slow
 def test_the_sized_node_has_what_its_table_and_commands_say(tmp_path):
     text = page("sizing.md")
     (file := tmp_path / "keepalived.conf").write_text(text.split("```\n")[1])
@@ -83,6 +84,7 @@ def template(tmp_path, monkeypatch):
     return path
 
 
+@pytest.mark.slow
 async def test_the_template_makes_a_pair(mock_pair, template):
     pair = await mock_pair(template, "lb1", "lb2", values=template.with_name("values.yaml"))
 
@@ -90,6 +92,7 @@ async def test_the_template_makes_a_pair(mock_pair, template):
     await pair["lb2"].expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 2, "10.0.0.12:80": 1})
 
 
+@pytest.mark.slow
 def test_the_schema_fits_the_template_and_names_a_misspelt_key(template, capsys):
     command = re.search(r"(?m)^    keepalive-ctl (config render -t lb.*)", page("templates.md"))[1].split()
     text, schema = blocks("templates.md", "jinja")
@@ -105,6 +108,7 @@ def test_the_schema_fits_the_template_and_names_a_misspelt_key(template, capsys)
     assert "wieght" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 async def test_the_values_fit_the_bundled_template(mock_daemon):
     values = yaml.safe_load(blocks("templates.md", "yaml")[1])
     lb = await mock_daemon(template="cluster.conf.j2", values=values)
@@ -137,6 +141,7 @@ def git(tmp_path):
     return origin, clone, control, commit, run
 
 
+@pytest.mark.slow
 async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_daemon, git):
     origin, clone, control, commit, run = git
 
@@ -198,6 +203,7 @@ async def test_git_takes_the_revert_of_another_commit_for_no_correction(live_dae
     await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 1})
 
 
+@pytest.mark.slow
 async def test_git_deploys_a_good_commit_and_takes_back_a_bad_one(live_daemon, git):
     origin, clone, control, commit, run = git
     commit({"keepalived.conf": SERVICE % "weight 1"})

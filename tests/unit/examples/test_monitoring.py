@@ -120,6 +120,7 @@ def wrong(expression: str, exported: Exported) -> Iterator[str]:
         yield from {word.strip() for word in group.split(",")} - known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", [dashboard_expressions, alert_expressions])
 async def test_every_name_and_every_label_is_exported(source: Any, exported: Exported) -> None:
     expressions = list(source())
@@ -127,6 +128,7 @@ async def test_every_name_and_every_label_is_exported(source: Any, exported: Exp
     assert [(each, name) for each in expressions for name in wrong(each, exported)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "found"),
     [

@@ -53,6 +53,7 @@ def test_a_unit_has_nothing_that_an_old_systemd_misreads(path: Path) -> None:
         assert state_directory(Options(), variables | {"STATE_DIRECTORY": "/own"}).path == "/own"
 
 
+@pytest.mark.slow
 def test_commands_have_only_options_that_the_systemctl_of_rhel_7_knows() -> None:
     files = [ROOT / "README.md"]
     for directory in ("docs", "examples", "keepalive_py", "packaging"):

@@ -171,6 +171,7 @@ def test_a_lower_retry_after_a_reload_decides_at_the_next_failure() -> None:
     assert changes(state, REFUSED) == [Change.WENT_DOWN]
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(
     kind=st.sampled_from(sorted(REGISTRY)),

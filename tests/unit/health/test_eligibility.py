@@ -70,6 +70,7 @@ def test_what_is_surely_wrong_is_said_before_what_is_not_known() -> None:
 SERVICES = st.lists(st.sampled_from([UP, DOWN, NEW, WRITING, LOST]), min_size=1, max_size=6)
 
 
+@pytest.mark.sampled
 @given(SERVICES, st.integers(0, 6))
 def test_learning_what_was_unknown_never_contradicts_a_decision(
     services: list[ServiceStatus], at_least: int
@@ -83,6 +84,7 @@ def test_learning_what_was_unknown_never_contradicts_a_decision(
         assert before in (UNKNOWN, after)
 
 
+@pytest.mark.sampled
 @given(SERVICES, st.integers(1, 6))
 def test_one_more_service_never_hurts_a_count(services: list[ServiceStatus], at_least: int) -> None:
     order = [NO, UNKNOWN, YES]

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from health_scenario import Check, endpoint
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -145,6 +146,7 @@ def check_invariants(service: ServiceState) -> None:
     assert (decide(service).sorry_weight == 1) is (vs.sorry_server is not None and not service.quorum_up)
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_invariants_hold_through_any_life(first: Config, actions: list) -> None:  # type: ignore[type-arg]
@@ -155,6 +157,7 @@ def test_invariants_hold_through_any_life(first: Config, actions: list) -> None:
             check_invariants(service)
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_each_event_has_its_series_before_it_happens(first, actions):
@@ -176,6 +179,7 @@ def all_attributes(services: Iterable[ServiceState]) -> list[list[object]]:
     return [[getattr(state, name) for name in type(state).__slots__] for state in states]
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions, share=st.integers(0, 2))
 def test_computing_the_table_changes_nothing(first: Config, actions: list, share: int) -> None:  # type: ignore[type-arg]
@@ -197,6 +201,7 @@ def test_computing_the_table_changes_nothing(first: Config, actions: list, share
     assert all_attributes(services) == before
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_a_reload_of_the_same_meaning_changes_nothing(first: Config, actions: list) -> None:  # type: ignore[type-arg]
@@ -221,6 +226,7 @@ def copied(vs: VirtualServer) -> VirtualServer:
     return replace(vs, real_servers=tuple(replace(rs) for rs in vs.real_servers))
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_up_and_down_alternate_for_every_quorum(first: Config, actions: list) -> None:  # type: ignore[type-arg]
@@ -241,6 +247,7 @@ def test_up_and_down_alternate_for_every_quorum(first: Config, actions: list) ->
             assert (states[-1] == "UP") is service.quorum_up
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_checks_never_take_out_more_than_the_threshold_allows(first: Config, actions: list) -> None:  # type: ignore[type-arg]
@@ -256,6 +263,7 @@ def test_checks_never_take_out_more_than_the_threshold_allows(first: Config, act
                 assert depool.serving_count(service) >= min(was, depool.needed(service.vs))
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_up_and_down_tell_who_serves(first: Config, actions: list) -> None:  # type: ignore[type-arg]
@@ -277,6 +285,7 @@ def test_up_and_down_tell_who_serves(first: Config, actions: list) -> None:  # t
                 assert told == ([server.serving] if changed else [])
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_the_kernel_follows_and_no_pool_is_empty_while_it_has_servers(first: Config, actions: list) -> None:  # type: ignore[type-arg]

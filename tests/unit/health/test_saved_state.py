@@ -42,6 +42,7 @@ def started_again(
     return services
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(first=configs, actions=actions)
 def test_the_next_process_wants_the_very_same_table(first: Config, actions: list) -> None:  # type: ignore[type-arg]
@@ -59,6 +60,7 @@ def test_the_next_process_wants_the_very_same_table(first: Config, actions: list
         check_invariants(service)
 
 
+@pytest.mark.sampled
 @given(values=st.recursive(st.none() | st.booleans() | st.floats() | st.text(), lambda x: st.lists(x)))
 def test_values_that_are_not_ours_are_refused_whole(values: object) -> None:
     with pytest.raises(ValueError, match="."):

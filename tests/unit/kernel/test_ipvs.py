@@ -46,16 +46,19 @@ def received(attributes: bytes) -> memoryview:
 # ---------------------------------------------------------------- the property tests
 
 
+@pytest.mark.sampled
 @given(keys)
 def test_a_key_survives_the_wire(key: ServiceKey) -> None:
     assert ipvs.decode_key(received(ipvs.encode_key(key))) == key
 
 
+@pytest.mark.sampled
 @given(services)
 def test_a_service_survives_the_wire(value: Service) -> None:
     assert ipvs.decode_service(received(ipvs.encode_service(value))) == value
 
 
+@pytest.mark.sampled
 @given(destinations)
 @example(Destination(endpoint("2001:db8::1"), Forwarding.TUN, tunnel=Tunnel(TunnelType.GUE, 6080)))
 def test_a_destination_survives_the_wire(value: Destination) -> None:
@@ -63,18 +66,21 @@ def test_a_destination_survives_the_wire(value: Destination) -> None:
     assert decoded == value
 
 
+@pytest.mark.sampled
 @given(destinations)
 def test_a_destinations_identity_survives_the_wire(value: Destination) -> None:
     encoded = received(ipvs.encode_endpoint(value.endpoint))
     assert ipvs.decode_endpoint(encoded, Family.INET) == value.endpoint
 
 
+@pytest.mark.sampled
 @given(daemons, st.booleans())
 def test_a_sync_daemon_survives_the_wire(value: LvsSyncDaemon, master: bool) -> None:
     encoded = received(ipvs.encode_daemon(value, master=master))
     assert ipvs.decode_daemon(encoded) == (value, master)
 
 
+@pytest.mark.sampled
 @given(timeouts)
 def test_timeouts_survive_the_wire(value: LvsTimeouts) -> None:
     assert ipvs.decode_timeouts(received(ipvs.encode_timeouts(value))) == value
@@ -260,12 +266,14 @@ def test_a_cut_message_gives_a_value_or_a_wire_error(decode: object, sample: byt
         value_or_wire_error(decode, whole[:end])
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=200))
 def test_any_bytes_give_a_value_or_a_wire_error(payload: bytes) -> None:
     for decode in DECODERS:
         value_or_wire_error(decode, GENERIC_HEADER + payload)
 
 
+@pytest.mark.sampled
 @given(st.sampled_from(SAMPLES), st.data())
 def test_changed_bytes_give_a_value_or_a_wire_error(sample: bytes, data: st.DataObject) -> None:
     broken = bytearray(GENERIC_HEADER + sample)

@@ -128,6 +128,7 @@ def readable(listener: Listener) -> bool:
     return bool(select.select([listener], [], [], 0)[0])
 
 
+@pytest.mark.slow
 @needs_root
 def test_ha_suspend_follows_the_addresses(home: Namespace) -> None:
     seen: list[frozenset[object]] = []

@@ -20,6 +20,7 @@ def error(payload: bytes, flags: int = 0, kind: int = netlink.NLMSG_ERROR) -> Ou
     return netlink.outcome(Message(kind, flags, 7, memoryview(payload)))
 
 
+@pytest.mark.sampled
 @given(st.dictionaries(st.integers(0, 0x3FFF), st.binary(max_size=40), max_size=10))
 def test_attributes_survive_the_wire(values: dict[int, bytes]) -> None:
     encoded = b"".join(netlink.attribute(kind, value) for kind, value in values.items())
@@ -32,6 +33,7 @@ def test_the_nested_and_byte_order_marks_are_not_part_of_the_type() -> None:
     assert list(netlink.attributes(memoryview(encoded))) == [5]
 
 
+@pytest.mark.sampled
 @given(st.lists(st.tuples(st.integers(1, 40), st.integers(0, 1000), st.binary(max_size=40)), max_size=5))
 def test_several_messages_in_one_datagram(requests: list[tuple[int, int, bytes]]) -> None:
     datagram = b"".join(

@@ -59,11 +59,13 @@ def elements_in(messages) -> objects.Elements:
     return {key: objects.decode_content(rest) for key, rest in pairs}
 
 
+@pytest.mark.sampled
 @given(keys)
 def test_a_service_is_found_again_under_its_key(key: ServiceKey) -> None:
     assert kind_of(key).decode(kind_of(key).encode(key)) == key
 
 
+@pytest.mark.sampled
 @given(st.lists(keys, max_size=900), st.sampled_from([b"", b"1234", "pool"]), st.sampled_from(["", "rr 1"]))
 def test_elements_come_back_as_they_were_sent(wanted, value, comment) -> None:
     items = {kind_of(key).encode(key): (value, comment) for key in wanted}
@@ -122,6 +124,7 @@ def test_a_batch_is_framed_and_numbered() -> None:
     assert [sequence for _, sequence in kinds[1:-1]] == list(range(100, 100 + len(messages)))
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=200))
 def test_any_bytes_decode_or_are_refused_as_broken(raw: bytes) -> None:
     for decode in (nft.SET.read, objects.decode_content, objects.decode_counter):
@@ -136,6 +139,7 @@ def test_news_of_our_table_are_known_by_its_name() -> None:
     assert not nft.is_ours(b"", FULLNAT_TABLE)
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=60))
 def test_any_bytes_may_be_news(raw: bytes) -> None:
     nft.is_ours(raw, FULLNAT_TABLE)

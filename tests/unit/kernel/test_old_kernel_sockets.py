@@ -36,6 +36,7 @@ print(sockets.has_late_port(), sock.getsockname()[1] != 0, child_end.has_pidfd()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="the filter has the numbers of x86_64")
 @pytest.mark.parametrize(
     ("kernel", "expected"),
@@ -53,6 +54,7 @@ def test_the_tables_are_those_of_the_thread() -> None:
     assert os.path.samefile(namespaces.thread_net(), "/proc/thread-self/net")
 
 
+@pytest.mark.slow
 def test_no_module_needs_a_file_that_came_with_linux_3_17() -> None:
     """A filter of system calls cannot hide a file of /proc from the tests with old kernels."""
     package = Path(keepalive_py.__file__).parent

@@ -24,6 +24,7 @@ def test_each_kind_of_check_is_a_value():
     assert {name.split()[0] for name in rows.CHECKS} == set(REGISTRY), "add it to lab/feature_pairs/rows.py"
 
 
+@pytest.mark.slow
 def test_each_pair_is_in_a_row_or_refused():
     values = ([(name, value) for value in each] for name, each in rows.FEATURES.items())
     pairs = {frozenset(pair) for two in combinations(values, 2) for pair in product(*two)}

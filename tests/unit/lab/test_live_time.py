@@ -23,6 +23,7 @@ async def test_work_that_fails_raises_what_it_raised() -> None:
         await within(5, fail())
 
 
+@pytest.mark.slow
 async def test_work_that_does_not_end_is_cancelled() -> None:
     cancelled = asyncio.Event()
 
@@ -37,6 +38,7 @@ async def test_work_that_does_not_end_is_cancelled() -> None:
     assert cancelled.is_set()
 
 
+@pytest.mark.slow
 async def test_time_in_which_the_loop_stood_still_does_not_count() -> None:
     async def stall() -> str:
         await asyncio.sleep(0)
@@ -47,6 +49,7 @@ async def test_time_in_which_the_loop_stood_still_does_not_count() -> None:
     assert await within(0.3, stall()) == "done"
 
 
+@pytest.mark.slow
 def test_the_live_clock_runs() -> None:
     began = time.monotonic()
     with LiveClock() as clock:
@@ -56,6 +59,7 @@ def test_the_live_clock_runs() -> None:
         assert clock.seconds <= time.monotonic() - began
 
 
+@pytest.mark.slow
 def test_the_time_of_a_slow_probe_counts_towards_the_limit() -> None:
     probes = []
 

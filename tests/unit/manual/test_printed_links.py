@@ -26,6 +26,7 @@ def is_broken(link):
     return not page.exists() or (bool(anchor) and anchor not in anchors(page))
 
 
+@pytest.mark.slow
 def test_the_links_of_this_version_lead_somewhere():
     links = printed_links(ROOT)
     assert {"pools.md#guards", "toa.md", "problems.md#no_server"} <= set(links)

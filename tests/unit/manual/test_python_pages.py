@@ -7,6 +7,8 @@ from enum import Enum
 from pathlib import Path
 from typing import get_args
 
+import pytest
+
 from keepalive_py import library, pytest_plugin, testing
 
 DOCS = Path(__file__).parents[3] / "docs"
@@ -111,6 +113,7 @@ def pages():
     return {name: MARK + "\n\n".join(texts) + "\n" for name, texts in parts.items()}
 
 
+@pytest.mark.slow
 def test_the_pages_are_current():
     for name, text in pages().items():
         assert (DOCS / name).read_text() == text, f"run: python {__file__}"

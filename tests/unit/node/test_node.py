@@ -44,6 +44,7 @@ async def test_a_drain_concerns_its_address_and_one_of_the_node_all(node):
     assert [node.drains.of(each, 0).by for each in (VIP, OTHER, None)] == ["ann", "bob", "bob"]
 
 
+@pytest.mark.slow
 async def test_a_drain_ends_in_time_and_wakes_the_holders(node):
     node.drains.change(ALL, Drain(expires_at=time.time() + 0.05))
     node.holders.append(holder(AddressState.DRAINED, woken := asyncio.Event()))

@@ -62,6 +62,7 @@ async def test_a_script_that_does_not_end_is_ended(engine: Engine, tmp_path: Pat
     assert runner.running == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stalls", [False, True])
 async def test_scripts_start_once_and_in_order_on_a_slow_disk(engine: Engine, monkeypatch, stalls) -> None:
     started = []

@@ -104,6 +104,7 @@ async def test_several_mails_each_have_their_connection(server: SmtpServer, said
     assert [f"subject {number}" in text for number, text in enumerate(server.mails)] == [True] * 3
 
 
+@pytest.mark.slow
 async def test_a_temporary_failure_is_tried_again(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"MAIL": [b"451 greylisted\r\n"]}
     mailer = Mailer(settings(server), retry_time=0.0)
@@ -158,6 +159,7 @@ async def test_nobody_listens(said: list[str]) -> None:
     assert all("dropped" in line for line in said[1:])
 
 
+@pytest.mark.slow
 async def test_a_server_that_is_silent_or_talks_without_end(server: SmtpServer, said: list[str]) -> None:
     server.answers = {"": [b"", b"220-" + b"x" * 9000 + b"\r\n"]}
     quick = MailSettings(to=("a@b",), server=server.endpoint, connect_timeout=0.05)
@@ -213,6 +215,7 @@ def test_a_reader_shows_text_as_it_was_written(subject: str) -> None:
     assert message.get_content().startswith("größer")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("answer", "mails"), [(b"550 unknown\r\n", 1), (b"450 later\r\n", 2)])
 async def test_a_refused_recipient_does_not_concern_the_others(server, said, answer, mails):
     server.answers["RCPT"] = [answer]

@@ -119,6 +119,7 @@ async def test_at_the_end_scripts_get_their_time(runner: NotifyScripts, processe
     assert process.signals == []
 
 
+@pytest.mark.slow
 async def test_then_they_are_ended(runner: NotifyScripts, processes: Processes) -> None:
     for _ in range(2):
         runner.run(SCRIPT)

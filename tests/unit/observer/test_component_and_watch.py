@@ -224,6 +224,7 @@ async def test_the_source_changes_with_what_the_kernel_can_do(node):
     assert histories == [[], [], ["close", "create"], [], ["close", "create"], ["close"]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("failing", "is_read"), [(9, True), (10, False)])
 async def test_the_counters_are_not_read_while_many_servers_are_being_ejected(node, failing, is_read):
     await node.configure(service(range(1, 41)))

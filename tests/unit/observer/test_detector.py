@@ -118,6 +118,7 @@ def test_no_server_is_ejected_if_all_refuse_this_node():
     assert set(pool.detector.stuck) == set(pool.targets)
 
 
+@pytest.mark.slow
 def test_a_pause_doubles_up_to_five_minutes_until_a_client_is_served():
     pool = Pool()
     pool.treats_clients[0] = "refuses"

@@ -576,6 +576,7 @@ def test_before_its_first_client_the_checks_of_a_server_tell_how_slow_it_is(line
     assert node.suspect(target)[0].grace == grace
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("examined", "recovery_probes"), [(0, 64), (1, 52), (10, 8)])
 def test_probes_of_ejected_servers_yield_to_those_for_which_clients_wait(examined, recovery_probes):
     node = Node(*(service((2 * pool + 1, 2 * pool + 2), port=100 + pool) for pool in range(80)))

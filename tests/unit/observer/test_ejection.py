@@ -25,6 +25,7 @@ def problems(lb):
     return {each.kind for each in lb.runtime.components.problems()}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["NAT", "DR", "TUN"])
 @pytest.mark.parametrize("reason", ["refused", "timeout", "unreachable"])
 async def test_a_server_is_out_while_its_clients_fail(mock_daemon, method, reason):
@@ -48,6 +49,7 @@ async def test_a_server_is_out_while_its_clients_fail(mock_daemon, method, reaso
     assert kinds == ["quorum_gained", "server_ejected", "server_readmitted"]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("silent", "is_busy"), [(2, False), (14, True), (20, False)])
 async def test_routine_work_yields_only_while_many_servers_are_ejected(
     mock_daemon, monkeypatch, silent, is_busy
@@ -85,6 +87,7 @@ async def test_only_the_floor_of_a_pool_stays(mock_daemon, line, left, more):
     assert problems(lb) == {"server_ejected", *more}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("silent", [3, 100])
 async def test_a_host_gets_one_verdict_only_if_all_its_ports_are_silent(mock_daemon, silent):
     ports = range(8000, 8100)
@@ -99,6 +102,7 @@ async def test_a_host_gets_one_verdict_only_if_all_its_ports_are_silent(mock_dae
     assert problems(lb) == set()
 
 
+@pytest.mark.slow
 async def test_an_ejection_ends_with_the_way_to_its_server(mock_daemon):
     lb = await mock_daemon(pool([A, B], "lvs_method DR"))
     lb.fail_clients(A)
@@ -107,6 +111,7 @@ async def test_an_ejection_ends_with_the_way_to_its_server(mock_daemon):
     assert [event.reason for event in lb.events if event.kind == "server_readmitted"] == ["reload"]
 
 
+@pytest.mark.slow
 async def test_an_ejected_server_returns_when_it_is_the_last_or_observing_ends(mock_daemon):
     lb = await mock_daemon(pool([A, B]))
     lb.fail_clients(A)
@@ -132,6 +137,7 @@ async def take_out_by_both(mock_daemon):
     return lb
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("passes", [True, False])
 async def test_a_passed_probe_repeats_the_check_which_decides(mock_daemon, passes):
     lb = await take_out_by_both(mock_daemon)
@@ -141,6 +147,7 @@ async def test_a_passed_probe_repeats_the_check_which_decides(mock_daemon, passe
     assert await serving(lb, 2) == ({A, B} if passes else {B})
 
 
+@pytest.mark.slow
 async def test_a_server_that_its_check_brings_back_first_is_not_ejected_again(mock_daemon):
     lb = await take_out_by_both(mock_daemon)
     lb.recover_clients(A)

@@ -134,17 +134,20 @@ class Network:
         return [str(each.rs.endpoint) for each in self.events if isinstance(each, ServerEjected)]
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KEEPALIVE_HISTORIES", 20))))
 async def test_healthy_servers_are_never_ejected(virtual_clock, seed):
     network = Network(seed)
     assert await network.play(virtual_clock) == [], (network.loss, network.delay, network.cut_until)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [31, 90, 109])
 async def test_a_slow_answer_from_before_a_fault_of_the_node_is_no_witness(virtual_clock, seed):
     assert await Network(seed).play(virtual_clock) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(8))
 async def test_in_the_same_histories_a_crashed_server_is_ejected(virtual_clock, seed):
     network = Network(seed)

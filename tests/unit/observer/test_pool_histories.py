@@ -6,12 +6,14 @@ from lab.pool_histories.__main__ import compare, is_worse
 from lab.pool_histories.history import Fault, History, generate
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(15))
 def test_no_more_connections_fail_with_redispatch_in_any_order(seed):
     off, on = compare(simulated.play, generate(seed))
     assert not is_worse(off, on)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["crash", "silent"])
 @pytest.mark.parametrize(("dead", "count"), [(2, 3), (8, 20), (19, 20)])
 def test_a_rack_costs_no_connection(kind, dead, count):
@@ -21,12 +23,14 @@ def test_a_rack_costs_no_connection(kind, dead, count):
     assert min(off) > 0
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", [509, 1169, 1809])
 def test_nor_do_more_fail_in_a_pool_without_spare_capacity(seed):
     off, on = compare(simulated.play, generate(seed))
     assert not is_worse(off, on)
 
 
+@pytest.mark.slow
 def test_reloads_during_three_faults_of_such_a_pool():
     """In reverse order a second fault meets the last SYN of moved clients, which is a limit of the manual."""
     assert simulated.play(generate(253), "redispatch") < simulated.play(generate(253), "")

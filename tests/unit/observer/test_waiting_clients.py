@@ -39,6 +39,7 @@ def test_unknown_virtual_addresses_or_ports_need_a_search(keys):
     assert attempts(keys, [(1000, DEAD)]) is None
 
 
+@pytest.mark.slow
 def test_a_set_that_may_have_been_full_needs_a_search():
     others = [(port, ALIVE) for port in range(waiting_clients.MAX_PENDING + 1)]
     assert attempts([service(80)], others) is None

@@ -30,6 +30,7 @@ HEAVY = Destination(TO.endpoint, weight=9)
 TABLE: Table = {KEY: ServiceEntry(SERVICE, {TO.endpoint: TO})}
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(want=tables(), have=tables())
 def test_the_given_table_stays_as_it_is(want: Table, have: Table) -> None:
@@ -39,6 +40,7 @@ def test_the_given_table_stays_as_it_is(want: Table, have: Table) -> None:
     assert have == before
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(want=tables(), have=tables())
 def test_all_at_once_is_the_same_as_one_by_one(want: Table, have: Table) -> None:

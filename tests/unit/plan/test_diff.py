@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from hypothesis import given, settings
 from strategies_plan import LOCALS, tables, usable
 
@@ -42,12 +43,14 @@ def kinds(steps: list[Step]) -> list[type[Step]]:
     return [type(step) for step in steps]
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(want=tables(), have=tables())
 def test_the_steps_lead_from_one_table_to_the_other(want: Table, have: Table) -> None:
     assert apply(diff(want, have), have) == want
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(same=tables())
 def test_there_is_nothing_to_do_between_equal_tables(same: Table) -> None:
@@ -60,6 +63,7 @@ def test_there_is_nothing_to_do_between_equal_tables(same: Table) -> None:
     assert diff(same, copied) == []
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(want=tables(), have=tables())
 def test_no_pool_with_servers_before_and_after_is_without_one_in_between(want: Table, have: Table) -> None:
@@ -71,6 +75,7 @@ def test_no_pool_with_servers_before_and_after_is_without_one_in_between(want: T
         assert all(usable(now.get(name)) for name in needs)
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(want=tables(), have=tables())
 def test_no_step_changes_nothing_and_each_is_possible_where_it_stands(want: Table, have: Table) -> None:
@@ -96,6 +101,7 @@ def test_no_step_changes_nothing_and_each_is_possible_where_it_stands(want: Tabl
         now = apply([step], now)
 
 
+@pytest.mark.sampled
 @settings(deadline=None)
 @given(want=tables(), have=tables())
 def test_services_of_others_are_left_alone(want: Table, have: Table) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -201,6 +202,7 @@ configs = st.lists(st.lists(lines, min_size=1, max_size=4), min_size=1, max_size
 )
 
 
+@pytest.mark.sampled
 @given(configs)
 def test_ranges_never_overlap_and_lead_where_the_first_line_says(one: Config) -> None:
     ranges = allocate(one, NO_MARKS, {}).ranges
@@ -242,6 +244,7 @@ ranges = st.builds(
 )  # fmt: skip
 
 
+@pytest.mark.sampled
 @given(st.lists(ranges, max_size=6), ranges)
 def test_coverage_is_overlap_with_any(several: list[FwmarkRange], one: FwmarkRange) -> None:
     coverage = Coverage(several)

@@ -3,6 +3,7 @@
 from collections import Counter
 from itertools import pairwise
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,6 +14,7 @@ def weights(most):
     return st.lists(st.integers(1, most), min_size=1, max_size=10).map(tuple)
 
 
+@pytest.mark.sampled
 @given(weights(100))
 def test_a_round_has_exactly_the_shares_of_the_weights(given_weights):
     turns = round_of(given_weights)
@@ -20,6 +22,7 @@ def test_a_round_has_exactly_the_shares_of_the_weights(given_weights):
         assert turns.count(server) * sum(given_weights) == weight * len(turns)
 
 
+@pytest.mark.sampled
 @given(weights(2**31 - 1))
 def test_fine_weights_are_rounded_and_no_server_is_left_out(given_weights):
     turns = round_of(given_weights)
@@ -33,6 +36,7 @@ def test_heavy_servers_alternate():
     assert round_of((100, 101))[:6] == (1, 0, 1, 0, 1, 0)
 
 
+@pytest.mark.sampled
 @given(st.integers(1, 64), st.integers(0, 200))
 def test_the_slot_after_an_empty_one_has_a_server(length, more):
     turns, size = tuple(range(length)), length + more

@@ -20,6 +20,7 @@ async def serving(lb):
 # ------------------------------------------------------------ denials
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reply", ["NXDOMAIN", "empty", "left out", "NXDOMAIN timeout"])
 async def test_a_denied_server_stays_until_it_fails_and_returns_only_by_dns(failing, start, reply):
     lb = await start(config(), 1, 2)
@@ -40,6 +41,7 @@ async def test_a_denied_server_stays_until_it_fails_and_returns_only_by_dns(fail
     assert await serving(lb) == [1, 2]
 
 
+@pytest.mark.slow
 async def test_a_failure_of_long_ago_does_not_count_at_a_denial(failing, start):
     lb = await start(config(), 1)
     failing.add(1)
@@ -55,6 +57,7 @@ async def test_a_failure_of_long_ago_does_not_count_at_a_denial(failing, start):
     assert "its last answer had no server" in problems(lb)["dns_failed"].what
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [[], [1]])
 async def test_a_server_that_was_listed_before_it_was_ready_has_not_failed(failing, start, answer):
     failing.update((1, 2))
@@ -65,6 +68,7 @@ async def test_a_server_that_was_listed_before_it_was_ready_has_not_failed(faili
     assert await serving(lb) == [1, 2]
 
 
+@pytest.mark.slow
 async def test_the_address_of_an_emptied_pool_stays_withdrawn(failing, start):
     lb = await start("bgp_announcer {\nprefix 192.0.2.0/24\n}\n" + config(), 1)
     await lb.advance(10)
@@ -78,6 +82,7 @@ async def test_the_address_of_an_emptied_pool_stays_withdrawn(failing, start):
     assert "the pool is empty" in problems(lb)["dns_failed"].what
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("delay", "servers"), [(2, [2, 3, 9]), (60, [1, 2, 9])])
 async def test_saved_servers_wait_briefly_for_the_first_answer(start, monkeypatch, delay, servers):
     look_up = SimulatedResolver.look_up
@@ -111,6 +116,7 @@ async def test_outdated_saved_servers_do_not_stand_in(failing, start):
 # ------------------------------------------------------------ a port that closes first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ["idle", "timeout"])
 async def test_a_listed_server_that_fails_is_drained(start, end):
     lb = await start(config("drain_timeout 30\npersistence_timeout 60"), 1, 2)
@@ -148,6 +154,7 @@ async def test_the_drain_of_a_failed_server_ends_when_its_host_is_gone(start):
     assert await weights(lb) == {2: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("listed", [2, 6])
 async def test_max_removals_guards_a_pool_that_has_just_grown(start, listed):
     lb = await start(config(pool="max_removals 20"), 1, 2)
@@ -158,6 +165,7 @@ async def test_max_removals_guards_a_pool_that_has_just_grown(start, listed):
     assert await serving(lb) == list(range(11, 21))
 
 
+@pytest.mark.slow
 async def test_a_restart_without_a_state_directory_keeps_the_connections_of_a_failed_server(failing, start):
     lb = await start(config("alpha"), 1, 2, is_saved=False)
     set_connections(lb, 1, 3)
@@ -169,6 +177,7 @@ async def test_a_restart_without_a_state_directory_keeps_the_connections_of_a_fa
     assert await weights(lb) == {1: 0, 2: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("order", ["new first", "old first", "old fail first"])
 async def test_max_removals_takes_a_replacement_in_any_order_and_still_guards(failing, start, order):
     lb = await start(config(pool="max_removals 20%"), 1, 2, 3, 4, 5)
@@ -197,6 +206,7 @@ async def give_partial_answers(lb, count):
     return sizes
 
 
+@pytest.mark.slow
 async def test_the_status_recommends_a_hold_time_that_ends_the_changes(start):
     lb = await start(config())
     assert set(await give_partial_answers(lb, 15)) == {8}
@@ -206,6 +216,7 @@ async def test_the_status_recommends_a_hold_time_that_ends_the_changes(start):
     assert (sizes == sorted(sizes), sizes[-1], problems(lb)) == (True, 12, {})
 
 
+@pytest.mark.slow
 async def test_a_deployment_and_its_rollback_are_no_reason_for_a_hold_time(start):
     lb = await start(config(), 1, 2)
     for returns in (1, 2, 3):
@@ -216,6 +227,7 @@ async def test_a_deployment_and_its_rollback_are_no_reason_for_a_hold_time(start
     assert problems(lb) == {}
 
 
+@pytest.mark.slow
 async def test_a_missing_server_leaves_when_it_fails_or_its_time_is_over(failing, start):
     lb = await start(config(pool="hold_time 30"), 1, 2, 3)
     failing.add(1)
@@ -228,6 +240,7 @@ async def test_a_missing_server_leaves_when_it_fails_or_its_time_is_over(failing
     assert await serving(lb) == [3]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["timeout", "NXDOMAIN"])
 async def test_hold_time_stands_still_while_dns_fails(start, cause):
     lb = await start(config(pool="hold_time 30"), 1, 2)
@@ -240,6 +253,7 @@ async def test_hold_time_stands_still_while_dns_fails(start, cause):
     assert await serving(lb) == [2]
 
 
+@pytest.mark.slow
 async def test_missing_servers_outlast_a_restart_and_count_for_max_servers(start):
     lb = await start(config(pool="hold_time 30\nmax_servers 3"), 1)
     for number in (2, 3, 4):
@@ -250,6 +264,7 @@ async def test_missing_servers_outlast_a_restart_and_count_for_max_servers(start
     assert await serving(lb) == [2, 3, 4]
 
 
+@pytest.mark.slow
 async def test_weights_and_priorities_are_compared_across_partial_answers(start):
     lb = await start(config(head=NAME, pool="hold_time 30\nweight 7"))
     ranks = [(1, 100), (1, 100), (1, 5), (2, 1)]
@@ -260,6 +275,7 @@ async def test_weights_and_priorities_are_compared_across_partial_answers(start)
     assert await weights(lb) == {1: 100, 2: 100, 3: 5, 4: 0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "weight"), [("", 100), ("weight 60", 60)])
 async def test_the_end_of_a_canary_does_not_cost_the_quorum(start, line, weight):
     lb = await start(config("quorum 100", line, NAME))

@@ -121,6 +121,7 @@ def test_checks_try_takes_any_server_that_the_pool_could_list(read):
     assert select(config, "10.4.0.7", None).virtual_servers[0].real_servers == ()
 
 
+@pytest.mark.slow
 def test_only_a_running_pool_imports_dnspython(read, tmp_path):
     read(SERVICE % pool(NETWORK))
     program = (

@@ -39,11 +39,13 @@ async def test_a_new_server_gets_clients_only_after_its_check_has_passed(failing
     assert rows(lb)[2]["source"] == f"dns {NAME} 8080"
 
 
+@pytest.mark.slow
 async def test_the_first_check_does_not_wait_for_its_interval(start):
     lb = await start(config().replace("delay_loop 2", "delay_loop 600"), 1, 2, 3)
     assert await weights(lb) == {1: 1, 2: 1, 3: 1}
 
 
+@pytest.mark.slow
 async def test_a_server_that_leaves_is_drained_until_its_connections_have_ended(failing, start):
     lb = await start(config(), 1, 2)
     set_connections(lb, 1, 3)
@@ -59,6 +61,7 @@ async def test_a_server_that_leaves_is_drained_until_its_connections_have_ended(
     assert problems(lb) == {}
 
 
+@pytest.mark.slow
 async def test_a_drain_ends_at_its_timeout(start):
     lb = await start(config("drain_timeout 30"), 1, 2)
     set_connections(lb, 1, 3)
@@ -68,6 +71,7 @@ async def test_a_drain_ends_at_its_timeout(start):
     assert (await weights(lb), list(rows(lb))) == ({2: 1}, [2])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("setting", "servers"), [("", 1), ("drain_timeout 30", 2)])
 async def test_flows_of_udp_move_before_their_server_stops(start, setting, servers):
     lb = await start(config(setting).replace("protocol TCP", "protocol UDP"), 1, 2)
@@ -79,6 +83,7 @@ async def test_flows_of_udp_move_before_their_server_stops(start, setting, serve
     assert len(lb.dataplane.table()[key].destinations) == servers
 
 
+@pytest.mark.slow
 async def test_unknown_connections_are_not_taken_for_none(start, monkeypatch):
     async def refuse(**options):
         raise OSError("no counters")
@@ -100,6 +105,7 @@ async def test_a_server_that_returns_serves_again_without_leaving_the_table(star
     assert not [step for step in lb.dataplane.history if type(step).__name__ == "DeleteDestination"]
 
 
+@pytest.mark.slow
 async def test_a_server_that_was_restarted_during_its_drain_is_checked_when_it_returns(failing, start):
     lb = await start(config(scheduler="mh").replace("delay_loop 2", "delay_loop 60"), 1, 2)
     await publish(lb, 2)
@@ -110,6 +116,7 @@ async def test_a_server_that_was_restarted_during_its_drain_is_checked_when_it_r
     assert await weights(lb) == {1: 1, 2: 1}
 
 
+@pytest.mark.slow
 async def test_an_address_that_is_used_again_does_not_keep_the_verdict_of_its_last_server(failing, start):
     lb = await start(config(scheduler="mh").replace("delay_loop 2", "delay_loop 60"), 1, 2)
     await publish(lb, 2)
@@ -121,6 +128,7 @@ async def test_an_address_that_is_used_again_does_not_keep_the_verdict_of_its_la
     assert await weights(lb) == {1: 1, 2: 1}
 
 
+@pytest.mark.slow
 async def test_a_new_server_that_stays_down_is_soon_checked_only_at_its_interval(failing, start):
     failing.add(1)
     lb = await start(config().replace("delay_loop 2", "delay_loop 60"), 1)
@@ -134,6 +142,7 @@ async def test_a_new_server_that_stays_down_is_soon_checked_only_at_its_interval
     assert times[-1] - times[-2] == pytest.approx(60, abs=1)
 
 
+@pytest.mark.slow
 async def test_a_server_that_is_down_and_drained_leaves_at_once(failing, start):
     lb = await start(config(), 1, 2)
     failing.add(1)
@@ -142,6 +151,7 @@ async def test_a_server_that_is_down_and_drained_leaves_at_once(failing, start):
     assert list(rows(lb)) == [2]
 
 
+@pytest.mark.slow
 async def test_with_hashing_a_drain_lasts_equally_long_on_all_nodes(start):
     lb = await start(config(scheduler="mh"), 1, 2, 3)
     await publish(lb, 1, 3, seconds=290)
@@ -151,6 +161,7 @@ async def test_with_hashing_a_drain_lasts_equally_long_on_all_nodes(start):
     assert await weights(lb) == {1: 1, 3: 1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("more", ["", "sorry_server 10.9.0.9 80", "quorum 3", "depool_threshold 50%"])
 async def test_the_old_servers_serve_until_the_new_ones_are_up(failing, start, more):
     lb = await start(config(more), 1, 2, 3, 4)
@@ -169,6 +180,7 @@ async def test_the_old_servers_serve_until_the_new_ones_are_up(failing, start, m
     assert problems(lb) == {}
 
 
+@pytest.mark.slow
 async def test_no_server_stands_in_while_the_others_can_serve(failing, start):
     lb = await start(config(), 1, 2)
     set_connections(lb, 1, 1)
@@ -177,6 +189,7 @@ async def test_no_server_stands_in_while_the_others_can_serve(failing, start):
     assert await weights(lb) == {1: 0, 2: 1}
 
 
+@pytest.mark.slow
 async def test_a_pool_without_an_answer_does_not_hold_up_the_drains_of_another(start):
     canary = "dns_pool canary.service.consul 8080 {\nallowed_network 10.3.0.0/16\n}"
     lb = await start(config(canary), 1, 2)
@@ -184,6 +197,7 @@ async def test_a_pool_without_an_answer_does_not_hold_up_the_drains_of_another(s
     assert await weights(lb) == {2: 1}
 
 
+@pytest.mark.slow
 async def test_the_server_of_the_file_counts_before_that_of_a_pool(start):
     lb = await start(config("real_server 10.3.0.1 8080 {\nweight 7\n}"), 1, 2)
     assert await weights(lb) == {1: 7, 2: 1}
@@ -194,6 +208,7 @@ async def test_the_server_of_the_file_counts_before_that_of_a_pool(start):
 # ------------------------------------------------------------ bad DNS
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("cause", [each.value for each in Cause])
 @pytest.mark.parametrize("is_saved", [True, False], ids=["state directory", "table"])
 async def test_a_failure_changes_nothing_while_running_or_at_a_reload_or_start(start, cause, is_saved):
@@ -215,6 +230,7 @@ async def test_a_failure_changes_nothing_while_running_or_at_a_reload_or_start(s
     assert (await weights(lb), problems(lb)) == ({2: 1, 3: 1}, {})
 
 
+@pytest.mark.slow
 async def test_checks_go_on_while_dns_fails(failing, start):
     lb = await start(config(), 1, 2)
     lb.fail_dns(NAME, "SERVFAIL")
@@ -226,6 +242,7 @@ async def test_checks_go_on_while_dns_fails(failing, start):
     assert await weights(lb) == {1: 1, 2: 1}
 
 
+@pytest.mark.slow
 async def test_a_drain_goes_on_across_a_reload_and_a_restart(mock_daemon, tmp_path):
     options = Options(state_directory=str(tmp_path / "state"), keep_table=True)
     lb = await mock_daemon(config(), options=options)
@@ -240,6 +257,7 @@ async def test_a_drain_goes_on_across_a_reload_and_a_restart(mock_daemon, tmp_pa
     assert [check["kind"] for check in rows(lb)[1]["checks"]] == ["TCP_CHECK"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("content", ["", "{", '{"services": 3}', '{"services": {"x": {"pools": []}}}'])
 async def test_damaged_saved_pools_do_not_prevent_a_start(start, tmp_path, content):
     (tmp_path / "state").mkdir(mode=0o700)
@@ -248,6 +266,7 @@ async def test_damaged_saved_pools_do_not_prevent_a_start(start, tmp_path, conte
     assert await weights(lb) == {1: 1}
 
 
+@pytest.mark.slow
 async def test_addresses_outside_the_networks_and_beyond_the_limit_are_left_out(start):
     lb = await start(config(pool="max_servers 2"))
     lb.set_dns(NAME, "10.4.0.9", *addresses(3, 2, 1))
@@ -262,6 +281,7 @@ async def test_addresses_outside_the_networks_and_beyond_the_limit_are_left_out(
     assert problems(lb) == {}
 
 
+@pytest.mark.slow
 async def test_max_removals_limits_shrinking_but_not_replacing(failing, start):
     lb = await start(config(pool="max_removals 20"), 1, 2, 3, 4, 5)
     for first in range(2, 7):  # one is added, then one is removed
@@ -277,6 +297,7 @@ async def test_max_removals_limits_shrinking_but_not_replacing(failing, start):
     assert (list(rows(lb)), problems(lb)) == ([15], {})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("ttl", "interval"), [(0, 2), (7, 7), (3600, 20)])
 async def test_the_ttl_is_followed_between_floor_and_ceiling(start, monkeypatch, ttl, interval):
     lb = await start(config(pool="min_ttl 2\nmax_ttl 20"))
@@ -295,6 +316,7 @@ async def test_the_ttl_is_followed_between_floor_and_ceiling(start, monkeypatch,
 # ------------------------------------------------------------ SRV
 
 
+@pytest.mark.slow
 async def test_srv_gives_ports_weights_and_backups(failing, start):
     lb = await start(config(head=NAME, pool="weight 4"))
     records = [
@@ -314,6 +336,7 @@ async def test_srv_gives_ports_weights_and_backups(failing, start):
     assert [(await weights(lb))[number] for number in (3, 4)] == [4, 9]
 
 
+@pytest.mark.slow
 async def test_dr_leaves_out_a_record_with_another_port(start):
     lb = await start(config(head=NAME, method="DR"))
     lb.set_dns(NAME, Srv("10.3.0.1", 80), Srv("10.3.0.2", 8080), Srv("10.3.0.3", 0))
@@ -322,6 +345,7 @@ async def test_dr_leaves_out_a_record_with_another_port(start):
     assert "10.3.0.2:8080 (DR cannot change the port)" in problems(lb)["dns_left_out"].evidence
 
 
+@pytest.mark.slow
 async def test_a_check_keeps_the_address_and_port_that_it_names(start):
     checks = "TCP_CHECK {\nconnect_port 80\n}\nTCP_CHECK {\nconnect_ip 10.9.0.9\n}"
     lb = await start(config(head=NAME, pool=checks))
@@ -331,6 +355,7 @@ async def test_a_check_keeps_the_address_and_port_that_it_names(start):
     assert targets == ["10.3.0.1:80", "10.9.0.9:81", "10.3.0.1:81"]
 
 
+@pytest.mark.slow
 async def test_a_pool_of_ipv6(start):
     lb = await start(config().replace("192.0.2.10", "2001:db8::10").replace("10.3.0.0/16", "fd00::/64"))
     lb.set_dns(NAME, "fd00::1", "10.3.0.1")
@@ -341,6 +366,7 @@ async def test_a_pool_of_ipv6(start):
 # ------------------------------------------------------------ reloads
 
 
+@pytest.mark.slow
 async def test_real_servers_stay_until_the_pool_that_replaces_them_is_up(start):
     static = re.sub(r"dns_pool .*\n.*\n.*\n", "real_server 10.3.0.1 8080 {\n", config())
     lb = await start(static)
@@ -352,6 +378,7 @@ async def test_real_servers_stay_until_the_pool_that_replaces_them_is_up(start):
     assert await weights(lb) == {1: 0, 2: 1}
 
 
+@pytest.mark.slow
 async def test_another_name_takes_over_without_a_gap(start):
     lb = await start(config(), 1)
     lb.events = []
@@ -364,6 +391,7 @@ async def test_another_name_takes_over_without_a_gap(start):
     assert not [event for event in lb.events if event.kind == "quorum_lost"]
 
 
+@pytest.mark.slow
 async def test_a_reload_changes_the_settings_of_the_members_and_keeps_their_health(failing, start):
     failing.add(2)
     lb = await start(config(), 1, 2)
@@ -374,6 +402,7 @@ async def test_a_reload_changes_the_settings_of_the_members_and_keeps_their_heal
     )
 
 
+@pytest.mark.slow
 async def test_narrower_networks_drain_a_server_even_without_dns(start):
     lb = await start(config(), 1, 200)
     lb.fail_dns(NAME)
@@ -382,6 +411,7 @@ async def test_narrower_networks_drain_a_server_even_without_dns(start):
     assert await weights(lb) == {1: 1}
 
 
+@pytest.mark.slow
 async def test_a_deleted_pool_takes_its_servers_along_and_is_not_asked_for(start, tmp_path):
     lb = await start(config(), 1)
     lb.fail_dns(NAME)
@@ -435,6 +465,7 @@ async def test_real_checks_reach_the_backends_of_members(live_daemon, virtual_cl
     assert await weights(lb) == {2: 1}
 
 
+@pytest.mark.slow
 async def test_the_test_of_the_guide_passes(mock_daemon, tmp_path, monkeypatch):
     text = GUIDE.read_text()
     (tmp_path / "keepalived.conf").write_text(re.findall(r"(?ms)^```\n(virtual_server .*?)^```", text)[1])
@@ -455,6 +486,7 @@ def test_the_example_for_kubernetes_fits_the_grace_period_of_its_pods():
     assert f"terminationGracePeriodSeconds: {pod['terminationGracePeriodSeconds']}" in GUIDE.read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_answer", [True, False])
 async def test_a_new_service_that_waits_for_dns_does_not_withdraw_the_address_of_another(
     mock_daemon, has_answer

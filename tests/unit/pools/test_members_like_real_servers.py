@@ -78,6 +78,7 @@ def set_working(lb, keyword, is_working):
         (lb.recover if is_working else lb.fail)(FIRST)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("keyword", [*(each.name for each in keywords_of(RealServer)), *REGISTRY])
 async def test_each_keyword_has_the_same_effect_in_a_pool(mock_daemon, keyword):
     """The settings, the table, the events, the scripts and the mails agree through a failure and its end."""
@@ -111,6 +112,7 @@ async def publish_weights(lb, *of_servers):
     await lb.advance(4)
 
 
+@pytest.mark.slow
 async def test_an_agent_scales_the_weight_of_its_own_server(live_daemon, virtual_clock):
     text = config(head=NAME, pool="weight 100\nAGENT_CHECK {\nconnect_port 9999\n}")
     lb = await live_daemon(text, clock=virtual_clock)
@@ -126,6 +128,7 @@ async def test_an_agent_scales_the_weight_of_its_own_server(live_daemon, virtual
     assert await weights(lb) == {1: 4, 2: 10}
 
 
+@pytest.mark.slow
 async def test_a_tracked_file_changes_the_weight_of_each_member(start):
     check = "FILE_CHECK {\ntrack_file load\nweight 1\n}"
     lb = await start("track_file load {\nfile /run/load\n}" + config(head=NAME, pool=check))
@@ -135,6 +138,7 @@ async def test_a_tracked_file_changes_the_weight_of_each_member(start):
         assert await weights(lb) == {1: first - 5, 2: 5}
 
 
+@pytest.mark.slow
 async def test_the_first_servers_start_alike_and_later_ones_slowly(failing, start):
     lb = await start(config("slow_start 120", "weight 100", NAME))
     failing.add(3)
@@ -147,6 +151,7 @@ async def test_the_first_servers_start_alike_and_later_ones_slowly(failing, star
     assert await weights(lb) == {1: 10, 2: 20, 3: 3, 4: 8}
 
 
+@pytest.mark.slow
 async def test_a_script_learns_the_address_and_port_of_its_member(live_daemon, tmp_path):
     script = tmp_path / "check"
     script.write_text('#!/bin/sh\n[ "$KEEPALIVE_SERVER_ADDRESS $KEEPALIVE_SERVER_PORT" = "10.3.0.2 82" ]\n')
@@ -157,6 +162,7 @@ async def test_a_script_learns_the_address_and_port_of_its_member(live_daemon, t
     await lb.expect_service("192.0.2.10:80", {"10.3.0.2:82": 1}, within=60)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_left", [True, False])
 async def test_a_server_that_has_left_pages_nobody(failing, start, has_left):
     hook = "webhook pager {\nurl http://192.0.2.99/\nevent server_down\n}"

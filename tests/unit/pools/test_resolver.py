@@ -66,6 +66,7 @@ async def cause_of(resolver, asked):
     return raised.value.cause
 
 
+@pytest.mark.slow
 async def test_a_large_answer_behind_an_alias_arrives_whole(resolver, server):
     server.zone = [f"{NAME}. 7 CNAME other.consul."]
     server.zone += [f"other.consul. 30 A 10.3.{number // 250}.{number % 250}" for number in range(1000)]
@@ -120,12 +121,14 @@ async def test_the_next_name_server_is_asked_after_a_failure_but_not_after_an_an
     assert (len(first.questions), len(second.questions)) == (2, 3)
 
 
+@pytest.mark.slow
 async def test_a_name_server_may_close_a_connection_after_each_answer(resolver, server):
     server.queries_per_connection = 1
     answers = await asyncio.gather(*(resolver.look_up(question(server)) for _ in range(30)))
     assert {len(answer.records) for answer in answers} == {2}
 
 
+@pytest.mark.slow
 async def test_names_without_an_answer_do_not_hold_up_others(resolver, server, monkeypatch):
     server.silent_names = {f"silent{number}.consul" for number in range(name_server.MAX_CONNECTIONS)}
     silent = [question(server, name=name) for name in server.silent_names]
@@ -141,6 +144,7 @@ async def test_names_without_an_answer_do_not_hold_up_others(resolver, server, m
     await asyncio.wait(waiting)
 
 
+@pytest.mark.slow
 async def test_a_silent_name_server_is_not_asked_every_waiting_question(resolver, server, monkeypatch):
     monkeypatch.setattr(name_server, "TIMEOUT", 0.2)
     server.failure = "timeout"

@@ -92,6 +92,7 @@ async def play(mock_daemon, seed, beside):
     return seen
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("seed", HISTORIES)
 async def test_other_services_have_the_same_history_beside_a_restless_neighbour(mock_daemon, seed):
     calm = await play(mock_daemon, seed, rest)
@@ -99,6 +100,7 @@ async def test_other_services_have_the_same_history_beside_a_restless_neighbour(
     assert await play(mock_daemon, seed, stir) == calm
 
 
+@pytest.mark.slow
 async def test_reloads_of_the_same_file_do_not_prolong_the_wait_for_first_checks(mock_daemon):
     seen = await play(mock_daemon, 0, reload_the_same)
     assert seen[-1]["192.0.2.2"] == "announced"

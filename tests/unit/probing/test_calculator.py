@@ -39,6 +39,7 @@ async def test_a_check_with_a_penalty_waits_for_the_others(real: Any) -> None:
     assert names == ["c", "d", "b", "a"]
 
 
+@pytest.mark.slow
 async def test_the_thread_rests_after_a_calculation_with_a_penalty_but_not_for_others(real: Any) -> None:
     names: list[str] = []
     began = time.monotonic()

@@ -13,6 +13,7 @@ from keepalive_py.probing.children import Child
 SLEEP = Script(("/bin/sleep", "100"), "/bin/sleep 100")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("can_be_killed", [True, False])
 async def test_a_child_that_hangs_times_out(can_be_killed, monkeypatch):
     engine, outcomes = Engine(registry=REGISTRY, on_error=pytest.fail), asyncio.Queue()

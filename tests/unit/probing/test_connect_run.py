@@ -60,6 +60,7 @@ async def test_generated_servers_get_the_same_verdicts(real):
     }
 
 
+@pytest.mark.slow
 async def test_every_error_of_connect_gets_the_same_verdict(real, monkeypatch):
     def fail(_ring, handler, *_):
         asyncio.get_running_loop().call_soon(handler.on_completion, number)
@@ -75,6 +76,7 @@ async def test_every_error_of_connect_gets_the_same_verdict(real, monkeypatch):
     assert kinds == {True, False}
 
 
+@pytest.mark.slow
 async def test_a_connection_whose_completion_is_late_has_passed(real, monkeypatch):
     monkeypatch.setattr(Ring, "_complete", lambda *_: None)
     with ExitStack() as stack:

@@ -69,6 +69,7 @@ async def test_a_mail_server_that_hangs_up_fails(real: Any) -> None:
     assert verdict.detail == f"Read failure from server [127.0.0.1]:{target.port}"
 
 
+@pytest.mark.slow
 async def test_a_mail_server_that_says_nothing_fails_in_time(real: Any) -> None:
     async with mail_server(b"") as (target, _):
         verdict = await real.ask(SmtpCheck(target=target, connect_timeout=0.1))
@@ -137,6 +138,7 @@ async def test_a_name_server_that_knows_no_such_name_fails(real: Any) -> None:
     assert verdict == Failed(Reason.BAD_ANSWER, "read error occurred. (rcode = 3)")
 
 
+@pytest.mark.slow
 async def test_a_name_server_that_answers_others_only_fails_in_time(real: Any) -> None:
     async with udp_server(lambda _data: [b"short", bytes(12)]) as target:
         verdict = await real.ask(DnsCheck(target=target, connect_timeout=0.1))
@@ -148,11 +150,13 @@ async def test_no_name_server_fails(real: Any) -> None:
     assert verdict == Failed(Reason.REFUSED, "failed to read socket; errno 111 (Connection refused)")
 
 
+@pytest.mark.slow
 async def test_a_silent_udp_service_passes(real: Any) -> None:
     async with udp_server(lambda _data: []) as target:
         assert await real.ask(UdpCheck(target=target, connect_timeout=0.1)) == PASSED
 
 
+@pytest.mark.slow
 async def test_a_silent_udp_service_that_should_reply_fails(real: Any) -> None:
     async with udp_server(lambda _data: []) as target:
         verdict = await real.ask(UdpCheck(target=target, connect_timeout=0.1, require_reply=(b"", b"")))

@@ -157,6 +157,7 @@ async def test_another_user_s_script_without_a_first_line_is_run_by_the_shell(
     assert await other_user.run(running(command)) == Passed("7 None False")
 
 
+@pytest.mark.slow
 @needs_root
 def test_without_the_capability_for_chroot_the_user_is_changed_after_a_fork() -> None:
     """Such as in a systemd unit whose CapabilityBoundingSet leaves it out."""
@@ -191,6 +192,7 @@ def test_the_environment_keeps_out_what_changes_how_programs_load() -> None:
 # Time.
 
 
+@pytest.mark.slow
 async def test_a_child_that_obeys_sigterm_ends_by_it(real: Any) -> None:
     command = Script(("/bin/sleep", "60"), "sleep")
 
@@ -208,6 +210,7 @@ async def test_a_child_that_ignores_sigterm_is_killed(real: Any, tmp_path: Path)
     assert (tmp_path / "out").read_text() == "term\n"
 
 
+@pytest.mark.slow
 async def test_the_whole_group_is_told_to_end(real: Any, tmp_path: Path) -> None:
     real.engine.launcher.kill_sequence = (0.2, 0.2)
     command = script(

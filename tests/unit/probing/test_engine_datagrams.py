@@ -58,6 +58,7 @@ async def test_datagrams_come_one_by_one(real: Any, echo: Endpoint) -> None:
     assert await real.run(exchange(echo, b"one", b"", b"two")) == Passed("ONE||TWO")
 
 
+@pytest.mark.slow
 async def test_silence_is_a_timeout(real: Any, echo: Endpoint) -> None:
     assert await real.run(exchange(echo, b"silence")) == Failed(Reason.TIMEOUT, "no answer in time")
 

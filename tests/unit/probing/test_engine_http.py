@@ -80,11 +80,13 @@ async def test_a_server_that_keeps_the_connection_open_passes(real: Any, answer:
         assert await real.ask(server.check()) == Passed("HTTP status code", part="/x")
 
 
+@pytest.mark.slow
 async def test_a_body_without_end_is_a_timeout(real: Any) -> None:
     async with Server(b"HTTP/1.0 200 OK\r\n\r\nfine", keeps=True) as server:
         assert await real.ask(server.check(timeout=0.1)) == Failed(Reason.TIMEOUT, "no answer in time")
 
 
+@pytest.mark.slow
 async def test_a_server_that_drips_does_not_hold_a_check_forever(real: Any) -> None:
     """Every byte comes well within the timeout of a read; the whole run has a bound."""
     async with Server(b"HTTP/1.0 200 OK\r\n\r\n", *[b"x"] * 1000, pause=0.02) as server:
@@ -109,6 +111,7 @@ HONEST = b"Lorem ipsum dolor sit amet <p> " * 20_000 + b"all is well"  # some 50
 PATTERN = "[a-z]+ is (well|up)"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ring", ["epoll"], indirect=True)
 async def test_a_costly_page_of_one_server_harms_no_other(real: Any) -> None:
     """The search in the costly page takes minutes. It ends in time and beside the event loop, it is a
@@ -135,6 +138,7 @@ async def test_a_costly_page_of_one_server_harms_no_other(real: Any) -> None:
         real.engine.remove(subscription)
 
 
+@pytest.mark.slow
 async def test_a_server_that_accepts_and_is_silent_gives_no_answer(real: Any) -> None:
     """The timeout is that of the reply, not that of the connection twice."""
     async with Server(keeps=True) as server:

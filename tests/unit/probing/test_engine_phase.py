@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from keepalive_py.probing.subscriptions import phase
 
 
+@pytest.mark.sampled
 @given(st.text(), st.floats(0.001, 4000))
 def test_a_phase_is_within_the_warmup_and_always_the_same(identity: str, warmup: float) -> None:
     assert 0.0 <= phase(identity, warmup) < warmup

@@ -116,6 +116,7 @@ async def test_a_reset_later_is_a_reset(real: Any, ports: Any) -> None:
     assert await real.ask(CHECK) == Failed(Reason.RESET, "Connection reset by peer")
 
 
+@pytest.mark.slow
 async def test_silence_is_a_timeout_after_more_than_one_syn(real: Any, ports: Any) -> None:
     made = ports(lambda _segment: [])
 

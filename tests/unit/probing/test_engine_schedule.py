@@ -258,6 +258,7 @@ def test_remove_twice_is_harmless(virtual: Virtual) -> None:
     assert v.log == []
 
 
+@pytest.mark.slow
 def test_children_are_started_a_few_at_a_time(virtual: Virtual) -> None:
     """Starting one stops the loop for a while: other probes get their turn in between."""
     v = virtual()

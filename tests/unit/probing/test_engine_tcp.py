@@ -78,12 +78,14 @@ async def asked_in_vain(real: Any) -> Verdict:
         return verdict
 
 
+@pytest.mark.slow
 async def test_a_full_backlog_is_a_timeout(real: Any) -> None:
     verdict = await asked_in_vain(real)
 
     assert verdict == Failed(Reason.TIMEOUT, "no connection in time")
 
 
+@pytest.mark.slow
 async def test_where_our_own_kernel_drops_the_first_packet_nothing_is_known(
     real: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -267,6 +269,7 @@ async def test_a_peer_that_closes_its_half_still_hears_us(real: Any) -> None:
     assert verdict == Passed("")
 
 
+@pytest.mark.slow
 async def test_more_than_the_socket_takes_is_sent_in_the_end(real: Any) -> None:
     big = bytes(range(256)) * 40_000
 
@@ -295,6 +298,7 @@ async def test_a_reset_is_a_failure(real: Any) -> None:
     assert verdict == Failed(Reason.RESET, "Connection reset by peer")
 
 
+@pytest.mark.slow
 async def test_silence_is_a_timeout(real: Any) -> None:
     async def talk(reader: Any, writer: Any) -> None:
         await reader.read()
@@ -306,6 +310,7 @@ async def test_silence_is_a_timeout(real: Any) -> None:
     assert verdict == Failed(Reason.TIMEOUT, "no answer in time")
 
 
+@pytest.mark.slow
 async def test_remaining_time_is_that_of_the_wish_before(real: Any) -> None:
     async def talk(reader: Any, writer: Any) -> None:
         await reader.read()
@@ -337,6 +342,7 @@ async def test_a_probe_has_one_socket(real: Any) -> None:
     assert verdict == Unknown(Reason.BUG, "a probe has one socket")
 
 
+@pytest.mark.slow
 async def test_a_thousand_at_once(real: Any) -> None:
     with listening(backlog=2048) as sock:
         target = at(sock.getsockname()[1])

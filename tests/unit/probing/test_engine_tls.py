@@ -220,6 +220,7 @@ async def test_a_server_that_speaks_no_tls_fails(real: Any) -> None:
     assert verdict == Failed(Reason.TLS, "wrong version number")
 
 
+@pytest.mark.slow
 async def test_a_handshake_that_never_ends_is_a_timeout(real: Any) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         target = Endpoint(parse_address("127.0.0.1"), listener.getsockname()[1])

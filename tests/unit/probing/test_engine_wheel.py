@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -26,6 +27,7 @@ def popped(wheel: Wheel, now: float) -> list[Note]:
     return found
 
 
+@pytest.mark.sampled
 @given(TIMES)
 def test_everything_comes_in_time_and_within_a_tick(times: list[float]) -> None:
     wheel = Wheel(TICK)
@@ -40,6 +42,7 @@ def test_everything_comes_in_time_and_within_a_tick(times: list[float]) -> None:
     assert came == len(times)
 
 
+@pytest.mark.sampled
 @given(TIMES, st.floats(0, 100))
 def test_what_comes_is_what_is_due(times: list[float], now: float) -> None:
     wheel = Wheel(TICK)

@@ -52,6 +52,7 @@ def web_server(steps, requests):
     return asyncio.start_server(serve, "127.0.0.1", 0)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     ("steps", "reason"),
     [

@@ -22,6 +22,7 @@ def check(port: int, address: str = "127.0.0.1", **more: Any) -> TcpCheck:
     return TcpCheck(target=at(port, address), half_open=True, **more)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 async def test_an_open_port_passes_and_its_program_sees_nothing(real: Any, address: str) -> None:
     with listening(address) as sock:
@@ -37,6 +38,7 @@ async def test_a_closed_port_is_refused(real: Any, address: str) -> None:
     assert verdict == Failed(Reason.REFUSED, "Connection refused")
 
 
+@pytest.mark.slow
 async def test_a_silent_host_is_a_timeout(real: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A full backlog drops the SYN, also the repeated ones."""
     monkeypatch.setattr(half_open, "FIRST_RETRY_DELAY", 0.05)

@@ -87,6 +87,7 @@ def test_an_endless_reply_fails_when_its_own_work_reaches_the_limit(streams, cou
         assert streams.reads.count(name) * COST == pytest.approx(1.0, rel=0.1)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("limits", [{"bound": 1.0}, {"timeout": REMAINING}], ids=["run", "operation"])
 @pytest.mark.parametrize("others", [0, 20])
 def test_a_long_reply_passes_however_long_it_has_to_wait(streams, limits, others):
@@ -154,6 +155,7 @@ def test_a_short_reply_does_not_wait_for_endless_ones(streams):
     assert streams.rig.verdicts() == [PASSED]
 
 
+@pytest.mark.slow
 def test_the_rest_of_a_long_run_is_no_timeout(streams):
     streams.send([streams.connect(name, 200, timeout=0.1) for name in range(20)], 200)
     streams.rig.loop.run(60.0)

@@ -36,6 +36,7 @@ def run(rig, seconds):
         timer.callback()
 
 
+@pytest.mark.slow
 def test_retries_are_on_time_and_then_wait_like_all_checks(overloaded):
     overloaded.dead.add(700)
 
@@ -47,6 +48,7 @@ def test_retries_are_on_time_and_then_wait_like_all_checks(overloaded):
     assert fourth - third > ROUND - 1
 
 
+@pytest.mark.slow
 def test_no_check_starves_and_the_lag_is_known(overloaded):
     run(overloaded, 3 * ROUND)
 

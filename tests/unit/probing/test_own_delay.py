@@ -131,6 +131,7 @@ async def test_a_start_without_memory_is_an_error_of_this_node(engine, monkeypat
     assert isinstance(await asyncio.wait_for(outcomes.get(), 30), LocalProbeError)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stalls", [False, True])
 async def test_a_script_on_a_slow_disk_starts_late_or_has_no_result(engine, stalls, tmp_path):
     answers = threading.Event()

@@ -110,6 +110,7 @@ def test_requests_wrap_around_the_end_of_the_queue(uring: Ring, server: socket.s
     assert set(found) == {0}
 
 
+@pytest.mark.slow
 def test_more_requests_than_the_queues_hold(uring: Ring, server: socket.socket) -> None:
     count, found = 2 * ENTRIES + 100, Completions()
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

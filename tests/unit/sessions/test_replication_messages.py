@@ -147,6 +147,7 @@ PACKETS = [IPV4, IPV4_OPTIONS, IPV6, IPV4[:20] + struct.pack(">HH", 7, 8), *WITH
 PADDED = [packet.ljust(nflog.COPIED_BYTES, b"x") for packet in PACKETS]
 
 
+@pytest.mark.sampled
 @given(st.lists(st.lists(st.sampled_from(PACKETS + PADDED), min_size=1)))
 def test_the_ends_of_several_packets(datagrams: list[list[bytes]]) -> None:
     """They are the same whether the packets are alike or not."""

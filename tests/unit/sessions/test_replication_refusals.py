@@ -54,6 +54,7 @@ async def test_only_a_member_with_the_same_protocol_is_answered(who, tmp_path):
     assert await is_answered(settings, context, VERSION + (who == "another protocol")) == (who == "member")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["the member leaves", "the table cannot be read"])
 async def test_a_list_of_connections_that_breaks_off_ends_the_connection_quietly(fault, tmp_path):
     settings, errors, reading = settings_in(tmp_path / "a"), [], asyncio.Event()
@@ -83,6 +84,7 @@ async def test_a_list_of_connections_that_breaks_off_ends_the_connection_quietly
     assert errors == []
 
 
+@pytest.mark.slow
 async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_path):
     files, other = settings_in(tmp_path / "a"), settings_in(tmp_path / "b")
     block = SessionReplication(

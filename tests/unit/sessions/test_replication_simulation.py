@@ -112,6 +112,7 @@ def test_the_copy_goes_if_its_connection_has_ended_between_two_replicators():
     simulate(0, history)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("rest", [1, 2.5, 4])
 def test_the_end_of_a_connection_is_not_repeated_after_the_next_one_was_copied(rest):
     """The copy would be missing for a moment, in which its node can die."""
@@ -185,6 +186,7 @@ def test_a_node_that_is_cut_off_waits_for_the_members_if_it_has_lost_an_entry(lo
     simulate(0, history)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("tenths", range(10))
 @pytest.mark.parametrize("is_restart", [True, False])
 def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths, is_restart):
@@ -334,6 +336,7 @@ def test_a_connection_that_has_reset_the_last_one_in_its_handshake_is_copied(end
     simulate(0, history)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("absence", [15, 45, 110])
 def test_a_reset_of_the_client_is_reported_by_a_daemon_that_returns_late(absence):
     async def history(world):
@@ -451,6 +454,7 @@ MISTAKES = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_a_mistake_is_found(mistake):
     def simulate_some():

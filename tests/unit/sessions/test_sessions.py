@@ -76,6 +76,7 @@ def test_the_lines_of_ip_vs_conn_become_sessions() -> None:
     assert model.show_end(v6.server, v6.server_port) == "[2001:db8::9]:8080"
 
 
+@pytest.mark.sampled
 @given(st.lists(st.text(max_size=100)))
 def test_any_text_in_ip_vs_conn_is_survived(lines: list[str]) -> None:
     list(parse(lines))
@@ -180,6 +181,7 @@ def test_entries_of_other_protocols_are_left_out() -> None:
     assert conntrack.decode(raw, 0) is None
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=300))
 def test_any_bytes_decode_or_are_refused_as_broken(raw: bytes) -> None:
     with contextlib.suppress(WireError):
@@ -239,6 +241,7 @@ def test_sessions_are_counted_most_first() -> None:
     } == dict.fromkeys(model.COUNTS, 3)
 
 
+@pytest.mark.sampled
 @given(st.lists(st.integers(0, 0xFFFFFFFF), min_size=1, max_size=4), st.integers(0, 9), st.booleans())
 def test_a_known_layout_decodes_as_the_attributes(words: list[int], state: int, swapped: bool) -> None:
     """Entries of one length whose attributes stand in one order, or another."""

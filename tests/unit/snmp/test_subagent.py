@@ -16,6 +16,7 @@ oids = st.lists(st.integers(0, 3), max_size=5).map(tuple)
 COLUMNS = {1: (Type.INTEGER, int), 3: (Type.INTEGER, lambda row: row or None)}
 
 
+@pytest.mark.sampled
 @given(st.dictionaries(oids.filter(bool), st.integers(0, 2), max_size=6), oids, st.booleans(), oids)
 def test_the_search_finds_what_a_sorted_list_has(rows, start, includes_start, end):
     tree = Tree([*table((1, 2), rows, COLUMNS), *table((1,), rows, COLUMNS)])
@@ -102,6 +103,7 @@ def test_other_sockets_are_refused(text):
         subagent.parse_socket(text)
 
 
+@pytest.mark.slow
 async def test_a_refused_subtree_is_a_problem_until_the_master_takes_it(tmp_path, monkeypatch):
     monkeypatch.setattr(subagent, "REGISTER_INTERVAL", 0)
     monkeypatch.chdir(tmp_path)

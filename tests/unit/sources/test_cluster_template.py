@@ -32,6 +32,7 @@ services:
 SIDE = "allow_address_group office {\n203.0.113.5\n}\n"
 
 
+@pytest.mark.slow
 def test_names_limits_pools_lines_and_the_side_file(tmp_path):
     (values := tmp_path / "values.yaml").write_text(VALUES)
     (tmp_path / "keepalive_py.conf").write_text(SIDE)
@@ -47,6 +48,7 @@ def test_names_limits_pools_lines_and_the_side_file(tmp_path):
     assert (ready.settings.router_id, list(ready.config.allow_lists)) == ("edge", ["office"])
 
 
+@pytest.mark.slow
 def test_a_side_file_that_is_not_read_is_named(tmp_path):
     (tmp_path / "site").mkdir()
     for name, text in {"own.j2": "", "site/values.yaml": "a: 1", "site/keepalive_py.conf": SIDE}.items():
@@ -92,6 +94,7 @@ def test_a_template_may_deal_with_the_word_itself(tmp_path, text):
     assert (result.text, result.warnings) == ("none /", [])
 
 
+@pytest.mark.slow
 def test_a_node_starts_with_an_empty_value_that_render_and_reloads_refuse(tmp_path, capsys):
     template, values = render(tmp_path, "global_defs {\nrouter_id {{ path | lower }}\n}\n").files
     options = Options(template=template, values=values, strict=True)

@@ -33,6 +33,7 @@ def load_text(directory, text):
     return load(Options(config_file=str(path)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "is_default"), [("", True), ("protocol: TCP", False)])
 def test_a_reload_tells_the_default_protocol_of_the_template_from_a_chosen_one(tmp_path, line, is_default):
     text = render(tmp_path, line).text
@@ -44,6 +45,7 @@ def test_a_reload_tells_the_default_protocol_of_the_template_from_a_chosen_one(t
     assert ("the running UDP service would be lost" in refusal) == is_default
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "may_recur"), [("owner: shop", True), ("qourum: 2", False)])
 def test_only_a_key_that_resembles_no_known_one_may_recur(tmp_path, line, may_recur):
     (warning,) = render(tmp_path, line).warnings

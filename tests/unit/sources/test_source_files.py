@@ -27,6 +27,7 @@ def test_a_fifo_is_no_configuration(fifo: Path) -> None:
     assert FileSystem().read(str(fifo)) is SourceProblem.NOT_REGULAR
 
 
+@pytest.mark.slow
 def test_a_file_that_is_far_too_large_is_not_read(tmp_path: Path) -> None:
     path = tmp_path / "image"
     with path.open("wb") as file:

@@ -135,6 +135,7 @@ def test_mistakes_in_json(write: Write) -> None:
     assert "is not JSON: Exceeds the limit" in long.summary
 
 
+@pytest.mark.slow
 def test_a_mistake_in_the_text_is_told_at_the_template(write: Write, tmp_path: Path) -> None:
     ready = loaded(write, SERVICE, "servers: [10.0.0.1, 10.0.0.2]\nalgo: rx\n")
     found = [each for each in ready.diagnostics if "`rx`" in each.summary]
@@ -156,6 +157,7 @@ def test_lines_through_includes_macros_and_values_of_several_lines(write: Write,
     assert set(rendering.files) == {main, one, str(tmp_path / "v.yaml")}
 
 
+@pytest.mark.slow
 def test_a_template_that_looks_at_what_it_made_still_renders_the_same(write: Write) -> None:
     """Then only the line of the rendered text is known."""
     text = "{% set x %}abc{% endset %}{% if x == 'abc' %}bad_one{% else %}other{% endif %}\n"
@@ -166,6 +168,7 @@ def test_a_template_that_looks_at_what_it_made_still_renders_the_same(write: Wri
     assert error.subject.file.endswith("lb.conf (rendered)")
 
 
+@pytest.mark.slow
 def test_a_template_that_cannot_be_rendered_is_no_configuration(write: Write, tmp_path: Path) -> None:
     ready = loaded(write, "{{ missing }}")
     assert (ready.config, ready.exit_status_of_test) == (None, 5)
@@ -174,16 +177,19 @@ def test_a_template_that_cannot_be_rendered_is_no_configuration(write: Write, tm
     assert {str(tmp_path / "lb.conf.j2"), str(tmp_path / "v.yaml")} <= set(ready.watched)
 
 
+@pytest.mark.slow
 def test_half_a_character_is_no_configuration(write: Write) -> None:
     ready = loaded(write, "a\n{{ '\\ud800' }}")
     assert ready.config is None
     assert [each.summary for each in ready.diagnostics] == ["makes U+D800, which is no character"]
 
 
+@pytest.mark.slow
 def test_an_include_that_is_not_there_is_waited_for(write: Write, tmp_path: Path) -> None:
     assert str(tmp_path / "later.j2") in loaded(write, "{% include 'later.j2' %}").watched
 
 
+@pytest.mark.slow
 def test_what_it_includes_is_read_beside_it(write: Write, tmp_path: Path) -> None:
     write("more.conf", SERVICE.replace("{% for server in servers %}\n", "").replace("{% endfor %}\n", "")
           .replace("{{ server }}", "10.0.0.9").replace("{{ algo }}", "rr"))  # fmt: skip
@@ -197,6 +203,7 @@ def test_what_it_includes_is_read_beside_it(write: Write, tmp_path: Path) -> Non
 CLUSTERS = ["dr", "nat", "tun", "fullnat"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", CLUSTERS)
 def test_the_cluster_that_comes_with_us(method: str, capsys: pytest.CaptureFixture[str]) -> None:
     words = ["-t", "cluster.conf.j2", "-v", f"{method}.values.yaml", "--node", "lb1", "--check"]
@@ -210,12 +217,14 @@ def test_the_cluster_that_comes_with_us(method: str, capsys: pytest.CaptureFixtu
     assert all(each.severity is Severity.NOTE for each in ready.diagnostics)
 
 
+@pytest.mark.slow
 def test_every_tool_finds_them(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["-t", "cluster.conf.j2", "-v", "dr.values.yaml", "--config-id", "lb1"]
     assert main(["config", "export", *words]) == 0
     assert '"virtual_server"' in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_the_node_that_is_not_there(capsys: pytest.CaptureFixture[str]) -> None:
     words = ["-t", "cluster.conf.j2", "-v", "fullnat.values.yaml", "--node", "lb9"]
     assert main(["config", "render", *words]) == 1
@@ -234,6 +243,7 @@ def test_the_script_for_real_servers_that_comes_with_us(method: str) -> None:
     assert subprocess.run(["sh", "-n"], input=made.text.encode(), timeout=30).returncode == 0
 
 
+@pytest.mark.slow
 def test_the_script_configures_the_agent_of_a_real_server(write: Write) -> None:
     files = [
         str(BUNDLED_TEMPLATES / name) for name in ("real_server.sh.j2", "real_server_fullnat.values.yaml")

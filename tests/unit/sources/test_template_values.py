@@ -57,6 +57,7 @@ def test_a_wrong_value_is_refused(old, new, line, summary):
     assert (Path(error.subject.file).name, error.subject.line) == ("v.yaml", line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new", "line", "summary"),
     [
@@ -75,6 +76,7 @@ def test_a_doubtful_value_is_a_warning(old, new, line, summary):
     assert (Path(warning.subject.file).name, warning.subject.line) == ("v.yaml", line)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("old", "new"),
     [
@@ -100,6 +102,7 @@ def test_values_without_a_schema_give_the_same_text(old, new, tmp_path):
     assert bool(result.warnings) == ("persistence" not in new and "sorry" not in new)
 
 
+@pytest.mark.slow
 def test_the_rules_of_yaml_change_no_value():
     values = CLUSTER.replace("weight: 2", "weight: 010").replace("80", "0443").replace("path: /", "host: no")
     text = render(values.replace("192.0.2.10", "2001:0:0:1:0:0:0:10")).text
@@ -108,6 +111,7 @@ def test_the_rules_of_yaml_change_no_value():
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "values",
     [
@@ -128,6 +132,7 @@ def test_other_formats():
     assert "YAML or JSON, not TOML" in render('method = "DR"', name="v.toml").error.summary
 
 
+@pytest.mark.sampled
 @settings(max_examples=40, deadline=None)
 @example("path", "/status!ping.action")
 @example("host", "}")
@@ -153,6 +158,7 @@ def test_text_stays_text_in_the_configuration(key, text):
     assert (url.path, url.virtualhost, loaded.exit_status) == (texts["path"], texts["host"], 0)
 
 
+@pytest.mark.sampled
 @settings(max_examples=30, deadline=None)
 @example(("TUN", "interface", "tun0"), ".1")
 @example(("NAT", "gateway", "10.0.0.1"), "")
@@ -177,6 +183,7 @@ def test_text_stays_text_in_the_script(case, text):
     assert text in words or f"{text}/32" in words
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("template", "summary"),
     [
@@ -217,6 +224,7 @@ READ_BACK = {
 }
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("key", READ_BACK)
 @settings(max_examples=5, deadline=None)
 @example("", "")

@@ -60,6 +60,7 @@ def test_a_failed_replacement_keeps_the_file_and_leaves_no_draft(tmp_path: Path)
     assert [each.name for each in tmp_path.iterdir()] == ["name"]
 
 
+@pytest.mark.slow
 def test_readers_see_one_content_or_the_other_while_threads_replace_it(tmp_path: Path) -> None:
     path = tmp_path / "file"
     contents = [character * 100_000 for character in (b"a", b"b")]

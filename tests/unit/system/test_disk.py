@@ -62,6 +62,7 @@ def problems():
     return [(each.kind, each.where) for each in registry.current().held()]
 
 
+@pytest.mark.slow
 async def test_a_stalled_path_is_a_problem_until_it_answers_and_holds_no_other():
     ran = []
     with stalled("/a"):
@@ -75,6 +76,7 @@ async def test_a_stalled_path_is_a_problem_until_it_answers_and_holds_no_other()
     assert ran == []
 
 
+@pytest.mark.slow
 async def test_an_event_loop_waits_briefly_for_a_path_that_has_just_stalled():
     answers = threading.Event()
     try:
@@ -128,6 +130,7 @@ def test_the_record_of_addresses_holds_no_address_back(tmp_path):
     assert saved.owns(address, "kavip")
 
 
+@pytest.mark.slow
 async def test_overrides_and_drains_that_a_start_could_not_read_apply_when_the_disk_returns(tmp_path):
     state = StateDirectory(str(tmp_path))
     old, new = (

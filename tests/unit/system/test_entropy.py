@@ -89,6 +89,7 @@ async def test_a_start_with_dpvs_fails_if_they_stay_missing(
         await dataplane.choose("dpvs", warn=pytest.fail)
 
 
+@pytest.mark.slow
 async def test_a_listener_does_not_delay_the_start(kernel: Kernel) -> None:
     done: list[str] = []
 

@@ -4,6 +4,8 @@ import ast
 import re
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[3]
 SOURCES = {str(path.relative_to(ROOT)): path.read_text() for path in (ROOT / "keepalive_py").rglob("*.py")}
 
@@ -19,11 +21,13 @@ def kinds_passed_to(*functions):
     }
 
 
+@pytest.mark.slow
 def test_no_module_writes_a_warning_of_neither_kind():
     plain = re.compile(r"\b(log|logger)\.(warn\w*|error|critical|exception)\b|\.log import .*\bwarning")
     assert [name for name, text in SOURCES.items() if plain.search(text)] == ["keepalive_py/system/log.py"]
 
 
+@pytest.mark.slow
 def test_a_logged_condition_has_its_problem_and_each_problem_is_explained():
     problems = kinds_passed_to("Problem")
     assert kinds_passed_to("log.condition", "log.frequent_condition") - problems == set()

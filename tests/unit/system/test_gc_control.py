@@ -26,6 +26,7 @@ def _as_before() -> Iterator[None]:
     gc.unfreeze()
 
 
+@pytest.mark.slow
 def test_what_was_under_way_at_a_reload_is_freed_some_reloads_later() -> None:
     under_way = Request()
     seen = weakref.ref(under_way)
@@ -41,6 +42,7 @@ def test_what_was_under_way_at_a_reload_is_freed_some_reloads_later() -> None:
     assert seen() is None
 
 
+@pytest.mark.slow
 def test_old_garbage_is_not_frozen():
     finished = Request()
     seen = weakref.ref(finished)
@@ -50,12 +52,14 @@ def test_old_garbage_is_not_frozen():
         assert seen() is None
 
 
+@pytest.mark.slow
 def test_the_garbage_of_a_small_reload_is_not_frozen():
     with gc_frozen_after():
         seen = weakref.ref(Request())
     assert seen() is None
 
 
+@pytest.mark.slow
 def test_what_was_made_is_frozen_and_the_collector_goes_on() -> None:
     gc.unfreeze()
     with gc_frozen_after():
@@ -74,6 +78,7 @@ def resident() -> int:
     return next(int(line.split()[1]) for line in lines if line.startswith("Rss:"))
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc can do it")
 def test_holes_in_the_heap_go_back() -> None:
     made = [bytes(50_000) for _ in range(2000)]

@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from keepalive_py.problem import Problem
 from keepalive_py.system import registry, tasks
 from keepalive_py.system.conditions import Condition
@@ -35,6 +37,7 @@ async def test_a_loop_begins_anew(monkeypatch):
         assert [each.where for each in registry.current().problems()] == ["a loop"]
 
 
+@pytest.mark.slow
 async def test_a_condition_keeps_retrying(short_back_off):
     acted, retried = asyncio.Event(), asyncio.Event()
     with registry.ProblemRegistry().use():

@@ -202,6 +202,7 @@ def test_the_shell_s_descriptor_stays_blocking(pipe: tuple[int, int]) -> None:
     assert os.get_blocking(pipe[1])
 
 
+@pytest.mark.slow
 def test_a_stream_socket_as_the_journal_gives_it() -> None:
     ours, theirs = socket.socketpair()
     with ours, theirs:

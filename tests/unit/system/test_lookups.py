@@ -29,6 +29,7 @@ def test_a_failed_lookup_raises_in_the_caller(monkeypatch: pytest.MonkeyPatch) -
         runner.run(asyncio.wait_for(runner.get_loop().getaddrinfo("mail.example", 25), 5))
 
 
+@pytest.mark.slow
 def test_a_silent_name_server_keeps_neither_other_threads_nor_the_end(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -66,6 +66,7 @@ def test_a_reader_finds_the_pid_while_it_is_written_again(
     assert set(seen) == {"1234\n"}
 
 
+@pytest.mark.slow
 def test_a_file_locked_by_another_process_means_already_running(tmp_path: Path) -> None:
     path = str(tmp_path / "x.pid")
     holder = subprocess.Popen(

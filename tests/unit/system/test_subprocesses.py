@@ -67,6 +67,7 @@ async def test_a_cancelled_caller_ends_the_child(started: asyncio.Queue[Process]
     assert child.returncode == -signal.SIGKILL
 
 
+@pytest.mark.slow
 async def test_a_grandchild_with_open_pipes_leaves_no_descriptor(tmp_path: Path) -> None:
     before = set(os.listdir("/proc/self/fd"))
     with pytest.raises(TimeoutError):
@@ -150,6 +151,7 @@ raise SystemExit(child.wait(30))
 """
 
 
+@pytest.mark.slow
 def test_signals_that_were_blocked_or_ignored_at_the_start_are_not_so_for_children(tmp_path: Path) -> None:
     def prepare() -> None:
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})

@@ -54,6 +54,7 @@ def test_an_error_has_the_errno_of_the_kernel():
     assert raised.value.strerror == os.strerror(raised.value.errno)
 
 
+@pytest.mark.slow
 def test_no_other_module_uses_what_some_hosts_lack():
     optional = re.compile(
         r"os\.pidfd_open\(|os\.sched_[gs]et(scheduler|param)\(|platform\.machine\(|SIGRTMIN \+"

@@ -57,6 +57,7 @@ def echo_module(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 async def test_messages_and_log_lines_arrive_and_a_crash_is_repaired() -> None:
     received: list[Any] = []
     value = Endpoint(ip_address("192.0.2.1"), 80)
@@ -84,6 +85,7 @@ async def test_messages_and_log_lines_arrive_and_a_crash_is_repaired() -> None:
     assert lines[-1]["event"] == "worker stops"
 
 
+@pytest.mark.slow
 async def test_a_first_start_that_fails_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     received: list[Any] = []
     echo = WorkerProcess("Echo", "echo_worker", received.append, lambda: echo.send(1))
@@ -123,6 +125,7 @@ def test_only_values_are_accepted() -> None:
     assert pickle.loads(pickle.dumps(Attack())) == os.getcwd()  # without the check it would be called
 
 
+@pytest.mark.slow
 async def test_a_start_that_raises_any_exception_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     failures = [MemoryError(), RuntimeError("can't start new thread")]
 

@@ -42,6 +42,7 @@ def script_of(running):
     return next(pid for pid in children(running.pid) if name_of(pid) == "cat")
 
 
+@pytest.mark.slow
 def test_a_pause_and_a_kill_leave_the_scripts_alone(running):
     own = running.processes()
     script = script_of(running)
@@ -54,6 +55,7 @@ def test_a_pause_and_a_kill_leave_the_scripts_alone(running):
     running.kill()
 
 
+@pytest.mark.slow
 def test_the_reader_of_a_fifo_is_found(running, tmp_path):
     assert running.readers_of({str(tmp_path / "fifo")}) == [script_of(running)]
     assert running.readers_of({str(tmp_path / "other")}) == []

@@ -144,6 +144,7 @@ def test_a_failure_after_the_kill_is_not_undone(host):
     assert "new.kill" not in actions(host)
 
 
+@pytest.mark.slow
 def test_without_systemd_it_waits_until_the_table_is_in_sync(host, monkeypatch):
     host.plan.units = None
     host.bridge.masters = {}

@@ -97,6 +97,7 @@ def test_a_master_has_its_address_on_a_real_interface_or_is_named(
     assert VrrpBridge(instances, named).masters == ({("eth0", 4, 7): "web"} if is_master else {})
 
 
+@pytest.mark.slow
 def test_the_address_and_the_adverts_stay_until_the_new_program_is_master(host, instances):
     bridge = VrrpBridge(instances)
     host.frames = [(frame(), socket.PACKET_OUTGOING)]

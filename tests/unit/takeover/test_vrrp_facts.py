@@ -89,6 +89,7 @@ def test_a_dump_without_its_last_section_counts_once_it_rests(read):
     assert read(DUMP.partition("--")[0], written_at=2) == parse_dump(DUMP)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("answer", [None, "", DUMP.partition("--")[0]])
 def test_an_old_or_unfinished_dump_is_not_read(read, answer):
     with pytest.raises(KeepaliveError, match="the dump of keepalived: not within"):

@@ -29,6 +29,7 @@ def write(tmp_path):
     return write
 
 
+@pytest.mark.slow
 async def test_a_text_takes_the_place_of_the_running_file(mock_daemon, write):
     write("keepalive_py.conf", "bgp_announcer {\nprefix 192.0.2.10/32\n}\n")
     path = write("keepalived.conf", INCLUDE + service())
@@ -48,6 +49,7 @@ async def test_a_text_has_no_files_of_the_machine(mock_daemon):
         await mock_daemon(INCLUDE + service())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["path", "argument", "options"])
 async def test_a_template_takes_other_values_and_another_text(mock_daemon, write, way):
     path, values = write("lb.conf.j2", INCLUDE + service(weight="{{ w }}")), write("values.yaml", "w: 2\n")
@@ -66,6 +68,7 @@ async def test_a_template_takes_other_values_and_another_text(mock_daemon, write
     await lb.expect_table(table(1))
 
 
+@pytest.mark.slow
 async def test_each_node_renders_a_text_with_its_name(mock_pair):
     pair = await mock_pair(
         service(weight="{{ weights[node] }}"), "a", "b", values={"weights": {"a": 2, "b": 3}}

@@ -102,6 +102,7 @@ async def test_time_does_not_go_backwards(virtual_clock: VirtualClock) -> None:
         await virtual_clock.advance(-1)
 
 
+@pytest.mark.slow
 async def test_time_stands_while_a_thread_works(virtual_clock, monkeypatch):
     monkeypatch.setattr(clock_room, "IDLE_TIMEOUT", 0.01)
     ends = []
@@ -118,6 +119,7 @@ async def test_time_stands_while_a_thread_works(virtual_clock, monkeypatch):
     assert (ends, task.done()) == ([1], True)
 
 
+@pytest.mark.slow
 async def test_a_start_and_a_reload_take_no_time_however_slow_their_threads_are(mock_daemon, monkeypatch):
     monkeypatch.setattr(Drains, "_read_files", lambda self, directory: time.sleep(0.1) or {})
     lb = await mock_daemon(

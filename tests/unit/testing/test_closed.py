@@ -97,6 +97,7 @@ def test_each_operation_is_known_to_the_backends():
     assert {each.__name__ for each in Operation.__args__} - named == passed_on
 
 
+@pytest.mark.slow
 def test_no_new_module_has_a_way_that_python_does_not_audit():
     """The sandbox cannot refuse these. The modules here are behind the seam, stay in the process, or belong
     to the real program."""
@@ -157,6 +158,7 @@ def test_the_file_has_every_block_and_every_keyword_that_can_name_something():
 RUNS_SCRIPT_AS_ROOT = pytest.mark.needs("CAP_SETUID", "CAP_SETGID")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fixture", ["mock_daemon", "mock_pair", pytest.param("live_daemon on a clock", marks=RUNS_SCRIPT_AS_ROOT)]
 )
@@ -185,6 +187,7 @@ async def test_the_whole_file_runs_and_is_recorded(
     assert lb.path(outside / "maintenance").read_text() == "0\n"
 
 
+@pytest.mark.slow
 async def test_no_request_to_the_api_reaches_the_host(live_daemon, outside, tmp_path):
     config = everything.TEXT.replace("OUT", str(outside)).replace("OWN", str(tmp_path))
     options = Options(control=str(tmp_path / "control"), state_directory=str(tmp_path / "state"))
@@ -336,6 +339,7 @@ async def test_mail_and_webhook_reach_listeners_of_the_test(scripted_server):
     assert any(lb.mails[0].subject.encode() in request for request in smtp.requests)
 
 
+@pytest.mark.slow
 async def test_virtual_time_waits_for_a_receiver_in_a_thread(mock_daemon, monkeypatch):
     monkeypatch.setattr("keepalive_py.testing.clock.IDLE_TIMEOUT", 60)
 
@@ -356,6 +360,7 @@ async def test_virtual_time_waits_for_a_receiver_in_a_thread(mock_daemon, monkey
     assert (len(lb.webhooks), status["sent"], status["failures"]) == (1, 1, 0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_named", [False, True])
 async def test_a_server_of_another_process_is_outside_unless_it_is_named(is_named, foreign_listener):
     config = MAIL.format(f"127.0.0.1 {foreign_listener}") + SERVICE.replace("{\n        }", "{\n retry 0\n}")
@@ -381,6 +386,7 @@ async def test_files_in_the_directory_of_the_test_stay_where_they_are(mock_daemo
     os.close(reader)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("address", ["127.0.0.1", "0.0.0.0"])
 async def test_the_api_listens_on_loopback(address, live_daemon, scripted_server, tmp_path):
     free = await scripted_server()

@@ -61,6 +61,7 @@ async def test_what_there_is_not_is_named(mock_daemon: StartDaemon) -> None:
         lb.fail(A, "exploded")
 
 
+@pytest.mark.slow
 async def test_mistakes_of_the_configuration_are_shown_with_their_place(mock_daemon: StartDaemon) -> None:
     with pytest.raises(ConfigError, match=r"given.conf:\d+:\d+: error\[unknown-keyword\]"):
         await mock_daemon(TWO.replace("lb_algo", "lb_algoo"))
@@ -68,6 +69,7 @@ async def test_mistakes_of_the_configuration_are_shown_with_their_place(mock_dae
     await lb.expect_service(WEB, {A: 1, B: 1})
 
 
+@pytest.mark.slow
 async def test_a_reload_follows_the_text_and_keeps_what_was_said(mock_daemon: StartDaemon) -> None:
     lb = await mock_daemon(TWO)
     lb.fail(A)
@@ -186,6 +188,7 @@ async def test_a_port_that_refuses_stays_ours(scripted_server: StartServer) -> N
         writer.close()
 
 
+@pytest.mark.slow
 async def test_announcements_follow_drain_and_neighbour(mock_daemon: StartDaemon, tmp_path: Path) -> None:
     block = f"bgp_announcer {{\n prefix 192.0.2.0/24\n state_directory {tmp_path}/ours\n}}\n"
     lb = await mock_daemon(TWO + block)

@@ -61,6 +61,7 @@ async def test_a_check_meets_only_what_is_described(live_daemon, virtual_clock, 
     ]
 
 
+@pytest.mark.slow
 async def test_an_application_behind_a_certificate_of_the_checkout(mock_pair, tmp_path):
     async def page(request):
         return web.Response()

@@ -133,6 +133,7 @@ async def pair(mock_pair):
     return pair
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", CASES)
 async def test_an_argument_decides(pair, case):
     call, right, wrong = CASES[case]
@@ -142,6 +143,7 @@ async def test_an_argument_decides(pair, case):
     assert caught.type is AssertionError
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("case", LATER)
 async def test_within_decides_in_real_time(live_daemon, case):
     lb = await live_daemon("# nothing")
@@ -198,6 +200,7 @@ async def test_the_protocol_tells_two_services_apart(mock_daemon):
         await lb.expect_service("192.0.2.10:53", {})
 
 
+@pytest.mark.slow
 async def test_a_name_that_cannot_match_is_refused_with_the_nearest(pair):
     for kind, fields, text in [
         ("server_dwon", {}, "mean server_down"),
@@ -219,6 +222,7 @@ async def test_a_name_that_cannot_match_is_refused_with_the_nearest(pair):
                 await expect(kind, **fields)
 
 
+@pytest.mark.slow
 async def test_each_event_of_the_api_can_be_asked_for_by_its_fields(pair):
     lb = pair["a"]
     await lb.drain()

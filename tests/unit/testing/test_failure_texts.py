@@ -13,6 +13,7 @@ BLOG = service(*((f"10.0.1.{host} 80", CHECK) for host in range(1, 30))).replace
 ANNOUNCER = "bgp_announcer {\nprefix 192.0.2.0/24\nannounce_after 0\n}\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "expect",
     [
@@ -34,6 +35,7 @@ async def test_the_events_of_other_services_do_not_hide_the_cause(mock_daemon, e
     assert "10.0.1." not in events
 
 
+@pytest.mark.slow
 async def test_wrong_addresses_are_marked(mock_daemon):
     lb = await mock_daemon(SHOP + ANNOUNCER)
     await lb.advance(5)
@@ -43,6 +45,7 @@ async def test_wrong_addresses_are_marked(mock_daemon):
         await lb.expect_announced("192.0.2.30")
 
 
+@pytest.mark.slow
 async def test_the_exception_of_a_python_check_is_shown(live_daemon, virtual_clock, tmp_path):
     (tmp_path / "checks.py").write_text("async def f(target):\n    return {}['role']\n")
     check = f"PYTHON_CHECK {{\ncall {tmp_path}/checks.py:f\n}}"

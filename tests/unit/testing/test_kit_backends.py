@@ -127,6 +127,7 @@ async def test_the_host_header_has_the_address_of_the_file(start):
     assert b"Host: [2001:db8::1]:80\r\n" in lb.backend("[2001:db8::1]:80").requests[0]
 
 
+@pytest.mark.slow
 async def test_time_stands_while_the_application_works_in_a_thread(start):
     async def health(request):
         await asyncio.to_thread(time.sleep, 0.02)
@@ -135,6 +136,7 @@ async def test_time_stands_while_the_application_works_in_a_thread(start):
     assert await is_up(await start(service(), backends=application(health)))
 
 
+@pytest.mark.slow
 async def test_one_server_of_an_application_fails_in_real_time(live_daemon):
     async def health(request):
         return web.Response()
@@ -153,6 +155,7 @@ async def test_a_scripted_server_is_named_by_real_server_target_or_address(start
     assert lb.backend(SERVER) is lb.backend("10.0.0.1:8081") is web
 
 
+@pytest.mark.slow
 async def test_a_scripted_server_needs_tls_for_ssl_get(live_daemon, scripted_server, tmp_path):
     config = service("SSL_GET").replace("    alpha\n", "")
     plain = await live_daemon(config, backends=await scripted_server("http"))

@@ -129,6 +129,7 @@ async def test_a_killed_node_does_nothing_more_and_starts_afresh(started):
     await node.expect_service("TCP 192.0.2.11:80", {"10.0.0.1:80": 1})
 
 
+@pytest.mark.slow
 async def test_the_delay_after_a_boot_counts_only_after_a_power_cut(started):
     pair = await started(config(before="global_defs {\n vrrp_delay_after_boot 4000\n}"))
     await pair["a"].kill()
@@ -158,6 +159,7 @@ async def test_a_tracked_object_fails_and_recovers(started, kind):
         getattr(pair["a"], f"fail_{kind}")("typo")
 
 
+@pytest.mark.slow
 async def test_a_script_that_hangs_fails_at_its_timeout(started):
     block = 'vrrp_script it {\n script "/bin/check"\n interval 1\n timeout 5\n}'
     pair = await started(config("track_script {\n it\n}", block))
@@ -184,6 +186,7 @@ async def test_a_drain_and_its_end(started):
         await pair["a"].drain("192.0.2.11")
 
 
+@pytest.mark.slow
 async def test_a_drain_outlasts_a_power_cut_with_a_state_directory(started, tmp_path):
     pair = await started(config(), options=Options(state_directory=str(tmp_path / "state")))
     await pair["a"].drain()
@@ -192,6 +195,7 @@ async def test_a_drain_outlasts_a_power_cut_with_a_state_directory(started, tmp_
     await pair.expect_holder(VIP, "b", within=4, lasting=10)
 
 
+@pytest.mark.slow
 async def test_a_reload_on_one_node_makes_two_masters_until_the_other_follows(started):
     pair = await started(config())
     text = config("authentication {\nauth_type PASS\nauth_pass new\n}")
@@ -202,6 +206,7 @@ async def test_a_reload_on_one_node_makes_two_masters_until_the_other_follows(st
     await pair.expect_holder(VIP, "a", within=1.1, lasting=10)
 
 
+@pytest.mark.slow
 async def test_a_split_of_three_nodes(started):
     pair = await started(config(), "a", "b", "c")
     pair.split("a")
@@ -218,6 +223,7 @@ async def test_a_wrong_unicast_peer_is_found(mock_pair):
     await pair.expect_holder(VIP, "a", "b", within=4, lasting=10)
 
 
+@pytest.mark.slow
 async def test_only_the_master_checks_with_ha_suspend_and_a_service_can_be_tracked(started):
     pair = await started(config(before=SERVICE))
     pair.fail("10.0.0.1:80")
@@ -229,6 +235,7 @@ async def test_only_the_master_checks_with_ha_suspend_and_a_service_can_be_track
     await pair.expect_holder(VIP, "b", within=5)
 
 
+@pytest.mark.slow
 async def test_a_tracked_service_that_does_not_exist_leaves_the_pair_a_master(started):
     pair = await started(config("track_service {\n 192.0.2.10:81\n}", SERVICE.replace("ha_suspend", "")))
     await pair.advance(120)
@@ -244,6 +251,7 @@ async def test_nodes_with_files_of_their_own_start_when_the_test_says(mock_pair,
     await pair.expect_holder(VIP, "b", lasting=60)
 
 
+@pytest.mark.slow
 async def test_real_checks_of_a_pair_share_their_backends(started):
     pair = await started(config(before=SERVICE.replace("ha_suspend", "")), backends={})
     await pair["a"].backend("10.0.0.1:80").refuse()
@@ -259,6 +267,7 @@ async def test_a_single_daemon_becomes_master_unless_its_options_leave_vrrp_out(
     assert await lb.states() == ({"V": "MASTER"} if runs_vrrp else {})
 
 
+@pytest.mark.slow
 async def test_a_module_that_the_announcer_requires(mock_daemon):
     announcer = "bgp_announcer {\n prefix 192.0.2.0/24\n require_module no-such\n}\n"
     lb = await mock_daemon(announcer + SERVICE.replace("ha_suspend", ""))

@@ -31,6 +31,7 @@ async def test_a_server_is_drained_disabled_and_reweighed(mock_daemon):
         await lb.weight(ONE, -1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("twin", [service(), service(check=""), service(hosts=(1,))], ids=range(3))
 async def test_a_server_that_is_defined_twice_has_one_health(mock_daemon, twin):
     lb = await mock_daemon(service())
@@ -60,6 +61,7 @@ async def test_the_status_names_what_was_emptied(mock_daemon):
     assert "admits all clients" in problems()["config_left_out"].evidence
 
 
+@pytest.mark.slow
 async def test_a_bundled_template_is_found_by_its_name(mock_daemon):
     lb = await mock_daemon(template="cluster.conf.j2", values="dr.values.yaml")
     assert "TCP 203.0.113.10:443" in await lb.table()

@@ -22,6 +22,7 @@ def run(directory: Path, *arguments: str, **variables: str) -> subprocess.Comple
     )  # fmt: skip
 
 
+@pytest.mark.slow
 def test_the_example_suite_passes_with_equal_events_each_time(tmp_path: Path) -> None:
     """KEEPALIVE_REPEATS=100 runs it so often, four at a time."""
 
@@ -41,6 +42,7 @@ def test_the_example_suite_passes_with_equal_events_each_time(tmp_path: Path) ->
         assert events == first
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["auto", "strict"])
 def test_it_works_in_both_modes_of_pytest_asyncio(mode: str, tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(
@@ -55,6 +57,7 @@ def test_it_works_in_both_modes_of_pytest_asyncio(mode: str, tmp_path: Path) -> 
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 def test_it_costs_nothing_where_it_is_not_used(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(
         "import sys\ndef test_it():\n    assert 'keepalive_py.daemon' not in sys.modules\n"
@@ -63,6 +66,7 @@ def test_it_costs_nothing_where_it_is_not_used(tmp_path: Path) -> None:
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 def test_pytest_does_not_compile_the_package_again(tmp_path):
     (tmp_path / "conftest.py").write_text(
         "import pytest\npytest.register_assert_rewrite('keepalive_py.net')\n"
@@ -75,6 +79,7 @@ def test_pytest_does_not_compile_the_package_again(tmp_path):
     assert done.returncode == 0, done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fixture_scope", ["function", "session"])
 def test_each_loop_scope_works_or_names_the_remedy(tmp_path, fixture_scope):
     bodies = {

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[3]
 
 
@@ -16,6 +18,7 @@ async def test_its_configuration_runs(mock_daemon):
     await lb.expect_service("TCP 192.0.2.10:80", {})
 
 
+@pytest.mark.slow
 async def test_the_first_example_of_the_guide_passes(live_daemon, virtual_clock, monkeypatch):
     monkeypatch.chdir(ROOT / "examples/testing/production")
     exec(re.search(r"(?s)```python\n(.*?)```", (ROOT / "docs/testing.md").read_text())[1], names := {})  # noqa: S102

@@ -42,6 +42,7 @@ WRONG = {
 }
 
 
+@pytest.mark.slow
 def test_each_wrong_test_fails_with_its_cause(tmp_path):
     (tmp_path / "pytest.ini").write_text(
         textwrap.dedent(re.search(r"    \[pytest\]\n(    .*\n)+", MANUAL)[0])
@@ -94,6 +95,7 @@ async def test_which_scripts_run(live_daemon, virtual_clock, command, choice, ru
     await lb.expect_service("TCP 192.0.2.10:80", {} if runs else {"10.0.0.1:80": 1})
 
 
+@pytest.mark.slow
 async def test_the_script_of_a_server_from_dns_is_mocked(live_daemon, virtual_clock):
     pool = f"delay_loop 2\ndns_pool web.test 80 {{\nallowed_network 10.0.0.0/24\n{script('/bin/false')}\n}}"
     lb = await live_daemon(service(more=pool), clock=virtual_clock, mock_scripts=True)

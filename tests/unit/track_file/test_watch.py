@@ -335,6 +335,7 @@ async def test_in_a_loop_it_all_happens_by_itself(load: Path) -> None:
         watch.close()
 
 
+@pytest.mark.slow
 def test_a_thousand_files_cost_one_descriptor(desk: Desk, tmp_path: Path) -> None:
     before = len(os.listdir("/proc/self/fd"))
     files = {f"f{i}": TrackFile(f"f{i}", f"{tmp_path}/{i}") for i in range(1000)}

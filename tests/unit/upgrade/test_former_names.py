@@ -129,6 +129,7 @@ def test_a_misspelt_kind_of_event_is_a_warning(file, capsys):
     assert "did you mean `server_down`" in printed
 
 
+@pytest.mark.slow
 async def test_events_and_metrics(start, get, tmp_path, capsys):
     async with start() as lb:
         assert await lb.announcements() == {VIP: "held"} != {VIP: "withdrawn"}
@@ -152,6 +153,7 @@ async def test_events_and_metrics(start, get, tmp_path, capsys):
         assert "└─ [10.0.0.3]:tcp:80" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 async def test_announcer_drain_works_with_and_without_a_daemon(start, get, tmp_path):
     async def announcer(*words):
         words = [
@@ -180,6 +182,7 @@ async def test_announcer_drain_works_with_and_without_a_daemon(start, get, tmp_p
         assert await drains() == {}
 
 
+@pytest.mark.slow
 async def test_announcer_undrain_says_that_the_node_keeps_an_address_out(start, tmp_path, capsys):
     async with start():
         for words in (["drain"], ["drain", VIP], ["undrain", VIP]):

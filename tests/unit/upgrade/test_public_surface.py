@@ -69,6 +69,7 @@ def find_keyword(path):
     return grammar.find(word)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_name_is_lost(release, present):
     missing = sorted(recorded_names(release) - present)

@@ -175,6 +175,7 @@ def unreadable(state):
     return unreadable_files([state.path, f"{state.path}/config"])
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(("release", "name"), FILES)
 def test_each_file_is_read(name, state):
     read, expected = reader_of(name)
@@ -182,6 +183,7 @@ def test_each_file_is_read(name, state):
     assert unreadable(state) == []
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("kind", ["damaged", "newer"])
 @pytest.mark.parametrize(("release", "name"), FILES)
 def test_each_file_is_kept_if_it_cannot_be_read(name, kind, state):
@@ -205,6 +207,7 @@ def test_the_last_good_configuration_starts(state, tmp_path):
     assert (ready.generation, ready.config.virtual_servers[0].real_servers[0].weight) == (3, 5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("release", [release for release, name in FILES if name == "pools.json"])
 async def test_a_saved_pool_serves_without_dns_and_keeps_its_limit(release, mock_daemon, tmp_path):
     text = (HERE / release / "state/pools.json").read_text()
@@ -219,6 +222,7 @@ async def test_a_saved_pool_serves_without_dns_and_keeps_its_limit(release, mock
     assert await lb.table() == {"TCP 192.0.2.10:80": saved_pools.TABLE}
 
 
+@pytest.mark.slow
 async def test_the_status_names_an_unreadable_file(mock_daemon, tmp_path):
     StateDirectory(str(tmp_path)).write("overrides.json", b"{")
     lb = await mock_daemon("global_defs {\n}\n", options=Options(state_directory=str(tmp_path)))
@@ -277,6 +281,7 @@ def test_a_newer_handover_is_refused(monkeypatch):
         upgrade.check_handover()
 
 
+@pytest.mark.slow
 def test_no_module_goes_around_the_formats():
     """The exceptions decode texts that they have encoded themselves."""
     texts = {str(path.relative_to(PACKAGE)): path.read_text() for path in PACKAGE.rglob("*.py")}

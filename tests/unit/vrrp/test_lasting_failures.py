@@ -29,6 +29,7 @@ def failures(problems):
     return [each.where for each in problems if each.severity is Severity.CRITICAL and "error" in each.kind]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("owner", "method", "where"),
     [
@@ -53,6 +54,7 @@ async def test_a_transition_that_raised_is_critical_until_it_succeeds(
     assert lb.runtime.basic.vrrp.status()["instances"][0]["state"] == "MASTER"
 
 
+@pytest.mark.slow
 async def test_a_node_that_cannot_set_the_address_leaves_it_to_its_partner(mock_pair, monkeypatch):
     text = CONFIG.replace("lo", "eth0")
     pair = await mock_pair({"a": text % "priority 150", "b": text % "priority 100"})
@@ -64,6 +66,7 @@ async def test_a_node_that_cannot_set_the_address_leaves_it_to_its_partner(mock_
     assert pair["a"].runtime.components.problems() == []
 
 
+@pytest.mark.slow
 async def test_a_configuration_that_raised_is_critical_until_one_succeeds(mock_daemon, monkeypatch):
     text = CONFIG.replace("lo", "eth0")
     lb = await mock_daemon(text % "")

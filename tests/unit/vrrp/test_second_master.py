@@ -1,5 +1,7 @@
 """A master reports a rival that stays, and not an election."""
 
+import pytest
+
 from keepalive_py.testing.switch import RawSocket
 from keepalive_py.vrrp.protocol.master import CLAIM_ROUND
 from keepalive_py.vrrp.protocol.rival import Rival
@@ -15,6 +17,7 @@ virtual_ipaddress {
 """
 
 
+@pytest.mark.slow
 async def test_a_backup_that_hears_no_adverts_is_reported_by_the_master(mock_pair, monkeypatch):
     pair = await mock_pair({"a": CONFIG % 150, "b": CONFIG % 100})
 

@@ -54,6 +54,7 @@ async def found(pair, after=10):
     ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("more", ["", "version 3\nadvert_int 0.1", "use_vmac"])
 async def test_a_fault_is_critical_only_while_no_node_is_master(start, more):
     pair = await start(more=more)
@@ -67,6 +68,7 @@ async def test_a_fault_is_critical_only_while_no_node_is_master(start, more):
     assert await found(pair) == [[], [FAULT]]
 
 
+@pytest.mark.slow
 async def test_a_node_without_its_link_does_not_claim_to_know(start):
     pair = await start()
     pair["a"].fail_link("eth0")
@@ -86,6 +88,7 @@ async def test_a_failed_tracker_with_a_weight_is_a_warning(start, weight):
     assert await found(pair) == [["warning vrrp_tracker_failed"]] * 2
 
 
+@pytest.mark.slow
 async def test_two_masters_are_critical_and_another_cluster_is_not(start):
     pair = await start({"more": PASSWORD % "one"}, {"more": PASSWORD % "two"})
     assert await found(pair) == [["critical vrrp_advert_refused"]] * 2
@@ -98,6 +101,7 @@ async def test_a_backup_of_another_cluster_has_no_master(start):
     assert (await found(pair))[1] == ["critical vrrp_foreign_router"]
 
 
+@pytest.mark.slow
 async def test_an_expected_fault_is_a_note_and_hides_no_outage(start):
     pair = await start(top="global_defs {\nexpected_problem vrrp_fault V\n}")
     pair["b"].fail_script("app")
@@ -124,6 +128,7 @@ def test_which_problems_a_line_expects(line, where, is_note):
     assert (Problem.from_json(marked.as_json()).severity is Severity.NOTE) == is_note
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("line", "severity"), [("nat_mask 255.0.0.0", "note"), ("priorty 5", "warning")])
 async def test_a_line_that_loses_nothing_is_a_note(start, line, severity):
     pair = await start()
@@ -144,6 +149,7 @@ def test_a_wrong_address_is_named_at_its_own_line(text, line, advice):
     assert advice in diagnostic.notes[0]
 
 
+@pytest.mark.slow
 async def test_an_address_that_the_kernel_refuses_does_not_cost_the_others(start):
     pair = await start()
     extra = ip_address("2001:db8::100")

@@ -80,6 +80,7 @@ def test_only_whole_and_known_results_count():
     run_check.return_value.assert_called_once_with()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("weight", ["", "weight -20"])
 async def test_the_kit_fails_it_like_a_script(mock_pair, weight):
     lines = f"{TCP};fall 3;{weight}"

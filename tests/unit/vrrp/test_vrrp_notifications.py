@@ -137,6 +137,7 @@ async def test_a_removed_instance_without_its_own_script_reports_a_fault(notifie
     assert notifier.scripts.started == [("/b",)]
 
 
+@pytest.mark.slow
 async def test_a_script_that_keeps_running_does_not_hold_back_that_of_a_fault(notifier):
     made = notifications(notifier, notify_master=MASTER, notify_fault=BACKUP)
     made.on_state(state("MASTER"))

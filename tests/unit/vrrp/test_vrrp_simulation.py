@@ -81,6 +81,7 @@ def record_of_routes_is_trusted(monkeypatch):
     monkeypatch.setattr(RouteWriter, "check_again", lambda routes: None)
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize(
     "put_in",
     [

@@ -6,6 +6,8 @@ import asyncio
 from ipaddress import IPv4Address
 from typing import Any
 
+import pytest
+
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.interfaces import LinkDelay
@@ -56,6 +58,7 @@ async def test_a_missing_interface_is_a_fault_of_its_instance() -> None:
     assert sent == [StateChanged("V", "FAULT", 100, "start", "interface eth9 does not exist")]
 
 
+@pytest.mark.slow
 async def test_a_link_that_is_down_for_a_moment_does_not_count() -> None:
     interfaces = Interfaces()
     speaker = Speaker(interfaces, lambda message: None)  # type: ignore[arg-type]

@@ -1,6 +1,7 @@
 import contextlib
 import struct
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,6 +22,7 @@ VALUES = {
 variables = st.one_of(st.builds(Variable, oids, st.just(kind), value) for kind, value in VALUES.items())
 
 
+@pytest.mark.sampled
 @given(st.lists(variables, max_size=4), words, words, words)
 def test_a_response_is_decoded_unchanged(sent, session, transaction, packet):
     data = agentx.response(Header(Pdu.GET, 0, session, transaction, packet), sent, 10, 2)
@@ -32,6 +34,7 @@ def test_a_response_is_decoded_unchanged(sent, session, transaction, packet):
     assert (payload.numbers("IHH"), payload.variables()) == ((0, 10, 2), sent)
 
 
+@pytest.mark.sampled
 @given(st.lists(variables, min_size=1, max_size=3), st.integers(0), st.binary(max_size=6), st.booleans())
 def test_damaged_bytes_give_values_or_a_wire_error(sent, place, damage, is_big):
     data = agentx.encode_variables(sent)

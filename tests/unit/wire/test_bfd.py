@@ -31,11 +31,13 @@ PACKETS = st.builds(
 GOOD = encode(Control(state=State.UP, my_discriminator=1, your_discriminator=2))
 
 
+@pytest.mark.sampled
 @given(PACKETS)
 def test_a_packet_reads_back(packet: Control) -> None:
     assert decode(encode(packet)) == packet
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=40))
 def test_any_bytes_are_a_packet_or_a_wire_error(data: bytes) -> None:
     with contextlib.suppress(WireError):

@@ -27,11 +27,13 @@ HEADERS = st.builds(
 )
 
 
+@pytest.mark.sampled
 @given(QUERIES)
 def test_a_query_reads_back(query: Query) -> None:
     assert decode_query(encode_query(query)) == query
 
 
+@pytest.mark.sampled
 @given(HEADERS)
 def test_a_header_reads_back(header: Header) -> None:
     message, identifier = encode_header(header), header.identifier.to_bytes(2)

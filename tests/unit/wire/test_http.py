@@ -155,6 +155,7 @@ ANSWERS = st.sampled_from(
 )
 
 
+@pytest.mark.sampled
 @given(ANSWERS, st.lists(st.integers(1, 90), max_size=6))
 def test_the_cuts_between_pieces_do_not_matter(answer: bytes, cuts: list[int]) -> None:
     whole, body, _ = read(answer)
@@ -163,6 +164,7 @@ def test_the_cuts_between_pieces_do_not_matter(answer: bytes, cuts: list[int]) -
     assert (pieces.status, pieces.complete, found) == (whole.status, whole.complete, body)
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=300), st.lists(st.integers(1, 300), max_size=6))
 def test_any_bytes_are_read_without_an_exception(noise: bytes, cuts: list[int]) -> None:
     for start in (b"", b"HTTP/1.1 200 OK\r\n", CHUNKED):

@@ -25,16 +25,19 @@ def encode_echo(family, echo):
     return echo_encoder(family, echo.identifier, echo.payload)(echo.sequence)
 
 
+@pytest.mark.sampled
 @given(FAMILIES, ECHOES)
 def test_a_request_reads_back_as_what_was_asked(family: Family, echo: Echo) -> None:
     assert parse_echo(family, encode_echo(family, echo)) == echo
 
 
+@pytest.mark.sampled
 @given(ECHOES)
 def test_the_checksum_of_a_whole_v4_message_is_zero(echo: Echo) -> None:
     assert checksum(encode_echo(Family.INET, echo)) == 0
 
 
+@pytest.mark.sampled
 @given(FAMILIES, st.binary(max_size=64))
 def test_any_bytes_parse_without_an_exception(family: Family, packet: bytes) -> None:
     assert isinstance(parse_echo(family, packet), Echo | None)

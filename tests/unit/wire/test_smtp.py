@@ -32,6 +32,7 @@ def read(*pieces: bytes) -> list[Reply]:
     return found
 
 
+@pytest.mark.sampled
 @given(st.lists(REPLIES, min_size=1, max_size=3), st.integers(1, 40))
 def test_replies_read_back_however_they_are_cut(replies: list[Reply], size: int) -> None:
     wire = b"".join(on_the_wire(reply) for reply in replies)

@@ -21,6 +21,7 @@ FIRST, THEIRS = 0xFFFFFFFF, 0xFFFFFFF0  # numbers wrap
 numbers = st.integers(0, 0xFFFFFFFF)
 
 
+@pytest.mark.sampled
 @given(numbers, numbers, st.integers(0, 63), st.binary(max_size=30), st.booleans())
 def test_a_segment_comes_back_and_its_checksum_is_right(
     seq: int, ack: int, flags: int, payload: bytes, six: bool

@@ -24,6 +24,7 @@ def test_the_bytes_are_those_seen_behind_a_fullnat_kernel() -> None:
     assert toa.encode(Layouts.TOA4.value, client) == bytes.fromhex("fe08d36a0a090002")
 
 
+@pytest.mark.sampled
 @pytest.mark.parametrize("layout", LAYOUTS, ids=lambda layout: layout.name)
 @given(data=st.data(), port=ports, before=st.integers(0, 3))
 def test_a_client_comes_back_from_its_option(
@@ -36,6 +37,7 @@ def test_a_client_comes_back_from_its_option(
     assert toa.decode(layout, toa.pad(b"\1" * before + option)) == client
 
 
+@pytest.mark.sampled
 @given(st.binary(max_size=60), st.sampled_from(LAYOUTS))
 def test_any_options_are_survived(raw: bytes, layout: Layout) -> None:
     toa.decode(layout, raw)
