@@ -1,6 +1,6 @@
 """Two hundred clients that mean ill, beside checks that must not notice.
 
-The daemon runs in a process of its own. The test asserts the processor time that a turn of its loop takes.
+The daemon runs in a process of its own. The test counts the calls in each turn of its loop.
 How late probes begin also depends on who else uses the machine: bench/busy_api.py measures that.
 """
 
@@ -21,32 +21,25 @@ import pytest
 
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
 
-TURN_LIMIT = 0.05  # seconds of processor time
+TURN_LIMIT = 60_000  # calls
 PROBES = 2400  # that must have run while the clients were there: longer than a head may take
 CLIENTS = 260  # three fifths of them keep their connection: more than the daemon accepts
 PATIENCE = 120.0  # seconds; never waited for in vain
+TESTS = Path(__file__).parents[2]
 
 PROGRAM = """
-import asyncio, json, os, selectors, sys, time
+import asyncio, json, os, sys
 from pathlib import Path
 from keepalive_py.control.http.unix_socket import ControlSocket, load_server
 from keepalive_py.daemon.options import Options
 from keepalive_py.probing import subscriptions
 from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment, loaded
 from unittest.mock import AsyncMock
+from work import CountingSelector
 import structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
 assert subscriptions.START_DELAY
 subscriptions.START_DELAY = 0.1
-
-class Timed(selectors.EpollSelector):
-    '''Remembers the processor time of the loop's thread between two waits.'''
-    longest = began = 0.0
-    def select(self, timeout=None):
-        self.longest = max(self.longest, time.thread_time() - self.began)
-        ready = super().select(timeout)
-        self.began = time.thread_time()
-        return ready
 
 async def main():
     options = Options(config_file=sys.argv[1])
@@ -60,17 +53,17 @@ async def main():
     await load_server()
     control.open(sys.argv[2])
     await asyncio.sleep(1)
-    timed.longest = 0.0
-    await asyncio.to_thread(sys.stdin.readline)
-    found = {"longest": timed.longest, "mistakes": mistakes, "failed": engine.statistics.failed,
+    with selector.calls:
+        await asyncio.to_thread(sys.stdin.readline)
+    found = {"longest": selector.longest_turn, "mistakes": mistakes, "failed": engine.statistics.failed,
              "unknown": engine.statistics.unknown, "cut_off": control.server.limiter.aborted,
              "late": engine.statistics.late.counts}
     print(json.dumps(found), flush=True)
     await control.close()
     await daemon.end()
 
-timed = Timed()
-with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(timed)) as runner:
+selector = CountingSelector()
+with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
     runner.run(main())
 """
 
@@ -159,7 +152,9 @@ def daemon(tmp_path: Path) -> Iterator[tuple[subprocess.Popen[str], str]]:
         accepting = threading.Thread(target=accept_all, args=(listening,), daemon=True)
         accepting.start()
         command = [sys.executable, "-c", PROGRAM, str(config), path]
-        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as child:
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=TESTS
+        ) as child:
             try:
                 yield child, path
             finally:

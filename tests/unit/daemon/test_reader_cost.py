@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-import time
 import types
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
+from work import Calls
 
 from keepalive_py.control.http.caller import NOBODY
 from keepalive_py.control.http.resource import Call, Stream
@@ -22,7 +22,7 @@ SERVERS = 1000
 READERS = 32
 QUESTIONS = 5  # of each reader
 TOKEN = "the-token-of-a-reader"
-INSTANT = 0.01  # seconds of processor time; each takes a millisecond or two
+INSTANT = 10_000  # calls; a full journal takes half of them
 
 
 def configuration(port: int, tokens: Path) -> str:
@@ -67,29 +67,17 @@ async def ask(port: int, reader: int) -> int:
 async def test_many_readers_cost_a_small_share_of_the_processor(
     lb: Daemon, port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A preview reads the whole configuration. Counted in processor time, which a busy machine does not
-    change; the readers run in this process, too, and get far more answers than are computed."""
-    computed: list[float] = []
+    """A preview reads the whole configuration. The readers get far more answers than are computed."""
+    computed = []
     preview = ConfigRequests._load
-
-    def measured(self: ConfigRequests, token: str) -> object:
-        began = time.thread_time()
-        try:
-            return preview(self, token)
-        finally:
-            computed.append(time.thread_time() - began)
-
-    monkeypatch.setattr(ConfigRequests, "_load", measured)
+    monkeypatch.setattr(ConfigRequests, "_load", lambda *call: computed.append(call) or preview(*call))
 
     async def read(reader: int) -> list[int]:
         return [await ask(port, reader) for _ in range(QUESTIONS)]
 
-    began = time.monotonic()
     statuses = await asyncio.gather(*map(read, range(READERS)))
-    elapsed = time.monotonic() - began
     assert statuses == [[200] * QUESTIONS] * READERS
-    assert len(computed) <= 1 + elapsed / (10 * min(computed))
-    assert len(computed) < READERS * QUESTIONS / 10
+    assert len(computed) < QUESTIONS  # later questions too get an answer that was kept
 
 
 @pytest.mark.slow
@@ -105,16 +93,15 @@ async def test_a_reload_that_the_api_has_not_asked_for_ends_the_shared_answers(l
 
 
 @types.coroutine
-def with_own_time(coroutine):
-    """Return its result and its processor time, without that of the checks that run while it waits."""
-    seconds = 0.0
+def with_own_calls(coroutine):
+    """Return its result and its calls, without those of the checks that run while it waits."""
+    calls = Calls()
     while True:
-        began = time.thread_time()
         try:
-            awaited = coroutine.send(None)
+            with calls:
+                awaited = coroutine.send(None)
         except StopIteration as end:
-            return end.value, seconds + time.thread_time() - began
-        seconds += time.thread_time() - began
+            return end.value, calls.count
         yield awaited
 
 
@@ -133,10 +120,8 @@ async def test_resources_that_are_not_limited_cost_next_to_nothing(lb: Daemon) -
         query = {field.name: field.default for field in resource.query}
         for more in ({}, {"follow": False, "limit": 4096}) if "follow" in query else ({},):
             call = Call(host, NOBODY, path={"file": "app.js"}, query={**query, **more})
-            took = []
-            for _ in range(3):
-                answer, seconds = await with_own_time(resource.handler(call))
-                took.append(seconds)
+            for _ in range(2):  # the first may import a module
+                answer, calls = await with_own_calls(resource.handler(call))
                 if isinstance(answer, Stream):
                     await answer.chunks.aclose()
-            assert min(took) < INSTANT, resource.path
+            assert calls < INSTANT, resource.path

@@ -10,10 +10,13 @@ from pathlib import Path
 import pytest
 
 MEMORY_LIMIT = 120 * 1024  # kB
-TURN_LIMIT = 0.25  # seconds of CPU; some 20 ms where the machine is idle
+# The most calls in one turn: about half of what the work takes in one piece.
+RELOAD_TURN_LIMIT = 600_000
+READ_TURN_LIMIT = 100_000
+TESTS = Path(__file__).parents[2]
 
 PROGRAM = """
-import asyncio, json, os, selectors, sys, time
+import asyncio, json, os, sys
 from pathlib import Path
 from keepalive_py.system.gc_control import gc_frozen_after, loading_config
 from keepalive_py.daemon.options import Options
@@ -21,20 +24,12 @@ from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.status import dump
 from keepalive_py.probing import subscriptions
 from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment
+from work import CountingSelector
 import structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
 assert subscriptions.START_DELAY
 subscriptions.START_DELAY = 1e6
 options = Options(config_file=sys.argv[1])
-
-class Timed(selectors.EpollSelector):
-    '''Remembers the CPU that the loop's thread used between two waits.'''
-    longest = began = 0.0
-    def select(self, timeout=None):
-        self.longest = max(self.longest, time.thread_time() - self.began)
-        ready = super().select(timeout)
-        self.began = time.thread_time()
-        return ready
 
 async def main():
     with gc_frozen_after():
@@ -45,19 +40,19 @@ async def main():
     with loading_config():
         fresh = await asyncio.to_thread(load, options)
     await asyncio.sleep(0)
-    timed.longest = 0.0
-    await daemon.reloader.activate(fresh)
-    await asyncio.sleep(0)
-    reload_turn, timed.longest = timed.longest, 0.0
-    daemon.balancer.writer.schedule_read()
-    await daemon.balancer.writer.wait_synced()
-    read_turn = timed.longest
+    with selector.calls:
+        await daemon.reloader.activate(fresh)
+        await asyncio.sleep(0)
+        reload_turn, selector.longest_turn = selector.longest_turn, 0
+        daemon.balancer.writer.schedule_read()
+        await daemon.balancer.writer.wait_synced()
+        read_turn = selector.longest_turn
     entries = sum(len(entry.destinations) for entry in (await stage.dataplane.read()).values())
     print(json.dumps([entries, started, dump.resident_kilobytes(), reload_turn, read_turn]))
     await daemon.end()
 
-timed = Timed()
-with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(timed)) as runner:
+selector = CountingSelector()
+with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as runner:
     runner.run(main())
 """
 
@@ -67,14 +62,14 @@ def test_ten_thousand_real_servers(tmp_path: Path) -> None:
     config = tmp_path / "lb.conf"
     config.write_text("".join(virtual_server(number) for number in range(1000)))
     command = [sys.executable, "-c", PROGRAM, str(config)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=120, cwd=TESTS)
     assert done.returncode == 0, done.stderr
     entries, started, reloaded, reload_turn, read_turn = json.loads(done.stdout)
     assert entries == 10_000
     assert started <= MEMORY_LIMIT
     assert reloaded <= MEMORY_LIMIT
-    assert reload_turn <= TURN_LIMIT
-    assert read_turn <= TURN_LIMIT
+    assert reload_turn <= RELOAD_TURN_LIMIT
+    assert read_turn <= READ_TURN_LIMIT
 
 
 def virtual_server(number: int) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from pathlib import Path
 
 import pytest
@@ -23,6 +22,10 @@ def fifo(tmp_path: Path) -> Path:
     return path
 
 
+def bytes_read() -> int:
+    return int(Path("/proc/thread-self/io").read_text().split()[1])
+
+
 def test_a_fifo_is_no_configuration(fifo: Path) -> None:
     assert FileSystem().read(str(fifo)) is SourceProblem.NOT_REGULAR
 
@@ -34,9 +37,9 @@ def test_a_file_that_is_far_too_large_is_not_read(tmp_path: Path) -> None:
         file.truncate(MAX_FILE_BYTES + 1)
     assert FileSystem().read(str(path)) is SourceProblem.TOO_LARGE
     os.truncate(path, 2 << 40)
-    began = time.monotonic()
+    before = bytes_read()
     assert FileSystem().read(str(path)) is SourceProblem.TOO_LARGE
-    assert time.monotonic() - began < 10
+    assert bytes_read() - before < 2 * MAX_FILE_BYTES
 
 
 def test_values_of_a_template_are_a_file(fifo: Path, tmp_path: Path) -> None:
