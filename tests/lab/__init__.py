@@ -8,3 +8,10 @@ lacks.
 tests/kernel and tests/differential use them as root, in the kernel that tests/kernel/boot starts. Most of
 it works on any Linux with root.
 """
+
+import os
+import sys
+
+# A lab starts hundreds of programs, and each start takes twice as long without cached bytecode.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+sys.dont_write_bytecode = False
