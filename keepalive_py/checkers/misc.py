@@ -207,7 +207,8 @@ def exit_status_of(verdict: Verdict | None) -> int:
 
 def sharing_key(config: MiscCheck) -> object:
     """Return the key by which equal checks of several real servers share one run of the command."""
-    return (config.identity(), config.timeout or config.service_delay_loop, *config.script.environment)
+    script = config.script  # two links to one file, such as pgrep and pkill, are two programs
+    return (config.identity(), script.link, config.timeout or config.service_delay_loop, *script.environment)
 
 
 # `child`: a run counts against the limit of child processes, and the interval counts from its start.

@@ -58,7 +58,7 @@ def run_checks_only(given: Options) -> int:
         for remark in loaded.remarks:
             log.event(remark)
         reset_signals()
-        process.raise_descriptor_limit(log.event)
+        process.raise_descriptor_limit(log.event, process.DAEMON_DESCRIPTORS)
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
             return runner.run(run_until_stopped(options, loaded))
     finally:

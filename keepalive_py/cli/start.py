@@ -39,7 +39,7 @@ from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.system.gc_control import gc_frozen_after, map_large_blocks
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
-from keepalive_py.system.subprocesses import reset_signals
+from keepalive_py.system.subprocesses import reset_signals, restore_locale_variable
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import LookupLoop
 
@@ -58,6 +58,7 @@ EXIT_SOFTWARE = 70
 def start(options: Options, words: Sequence[str], starter: Starter | None = None) -> int:
     """Read the configuration and run the daemon. `words` are the command's arguments, for the log."""
     process.fill_standard_descriptors()
+    restore_locale_variable()
     # Log with default settings for now. `read_and_run` opens the logs again with the configured ones.
     if not open_logs(options, GlobalDefs()):
         return EXIT_FATAL
@@ -313,7 +314,7 @@ def run_daemon(
     # After an upgrade these signals are ignored, and must stay so until the daemon has set its handlers.
     reset_signals(keep=upgrade.IGNORED_SIGNALS)
     process.allow_core_files(options, log.event)
-    process.raise_descriptor_limit(log.event)
+    process.raise_descriptor_limit(log.event, process.DAEMON_DESCRIPTORS)
     late_imports.make_cache_directories()
     this_process = process.OwnProcess(options, log.event)
     this_process.apply(loaded.settings)

@@ -47,7 +47,8 @@ class ScriptCredentials:
             account = self.policy.account_of(script)
             if account is None:
                 raise LookupError("no user for the script")
-            self.known[key] = Credentials(account.uid, account.gid, account.groups)
+            # Without further groups, keepalived makes the primary group the only supplementary one.
+            self.known[key] = Credentials(account.uid, account.gid, account.groups or (account.gid,))
         return self.known[key]
 
 
@@ -125,5 +126,6 @@ def log_failure(script: Script, outcome: Outcome) -> str:
         how = f"exit status {outcome.status}"
     else:
         return ""
-    log.frequent_event(f"Script `{' '.join(script.argv)}` failed: {how}")
+    command = " ".join((script.link or script.argv[0], *script.argv[1:]))
+    log.frequent_event(f"Script `{command}` failed: {how}")
     return how

@@ -13,6 +13,8 @@ How a script gets its user:
 - So chroot(1) of GNU coreutils serves as a *wrapper* that changes the user. It keeps `/` as the root, and
   calls setgroups(2), setgid(2), setuid(2) and execvp(3). setpriv(1) is not used, because it keeps its
   capabilities until it has executed the program.
+- The wrapper cannot execute one path under the name of another, so `_path_for_wrapper` chooses between a link
+  and its target. Only if neither will do is the process forked.
 - A script may exit with the same status as a failed wrapper. The process name tells them apart: if the script
   was never executed, the ended process is still called `chroot`.
 """
@@ -29,6 +31,7 @@ import stat
 import subprocess
 from collections.abc import Callable
 from functools import cache, partial
+from pathlib import Path
 from typing import Final, Protocol
 
 from keepalive_py.checkers.operations import Exit, ProbeFailed
@@ -51,8 +54,8 @@ __all__ = ["Child", "Credentials", "Launcher", "Outcome", "Resolver", "Started",
 KILL_SEQUENCE: Final = (2.0, 2.0, 10.0)
 CLOSE_TIMEOUT: Final = 1.0  # seconds, after SIGTERM and after SIGKILL
 FREQUENT_TIME: Final = 0.5  # seconds; a program is frequent from its second launch in one such period
-SHELL: Final = "/bin/sh"
 USER_NEEDS: Final = "for which the daemon needs CAP_SETUID and CAP_SETGID"
+ELF_MAGIC: Final = b"\x7fELF"
 WRAPPER: Final = "chroot"
 WRAPPER_FAILED, CANNOT_EXECUTE, NOT_FOUND = 125, 126, 127  # exit statuses of chroot(1)
 # Errors of execve(2) that are caused by the script's file or arguments. All others are errors of this host.
@@ -234,27 +237,16 @@ class Launcher:
         credentials = self.credentials_of(script)
         environment = self._environment | dict(script.environment)
         try:
-            if credentials is not None and (chroot := coreutils_chroot()):
-                _check_executable(script.argv[0])
-                return self._spawn((*_chroot_command(chroot, credentials), *script.argv), environment, None)
-            try:
-                return self._spawn(script.argv, environment, credentials)
-            except OSError as error:
-                if error.errno != errno.ENOEXEC:
-                    raise
-            # A file without a `#!` line is run by the shell, as by execvp(3) and keepalived.
-            return self._spawn((SHELL, *script.argv), environment, credentials)
+            if credentials is None:
+                return start(script.argv, environment, name=script.link)
+            if (chroot := coreutils_chroot()) and (path := _path_for_wrapper(script, credentials)):
+                return start((*_chroot_command(chroot, credentials), path, *script.argv[1:]), environment)
+            return start(
+                script.argv, environment, name=script.link,
+                user=credentials.uid, group=credentials.gid, extra_groups=credentials.groups,
+            )  # fmt: skip
         except OSError as error:
             raise _start_error(script.argv[0], error.errno or 0, credentials) from None
-
-    def _spawn(
-        self, argv: tuple[str, ...], environment: dict[str, str], credentials: Credentials | None
-    ) -> Process:
-        if credentials is None:
-            return start(argv, environment)
-        return start(
-            argv, environment, user=credentials.uid, group=credentials.gid, extra_groups=credentials.groups
-        )
 
 
 def _start_error(program: str, error_number: int, credentials: Credentials | None) -> Exception:
@@ -287,11 +279,29 @@ def _chroot_command(chroot: str, credentials: Credentials) -> tuple[str, ...]:
     return (chroot, "--skip-chdir", user, f"--groups={groups}", "/")
 
 
-def _check_executable(program: str) -> None:
-    """Raise OSError for a file that no user can execute."""
-    mode = os.stat(program).st_mode
-    if not stat.S_ISREG(mode) or not mode & 0o111:
+def _path_for_wrapper(script: Script, credentials: Credentials) -> str:
+    """Return the path by which chroot(1) can start the checked file under its configured name, or "".
+
+    An interpreter gets the path that was executed, whatever the name, so a script needs no link. A binary is
+    executed through its link, unless it gets rights of root: then only the file that was checked may run.
+    Raises OSError for a file that no user can execute.
+    """
+    program = script.argv[0]
+    status = os.stat(program)
+    if not stat.S_ISREG(status.st_mode) or not status.st_mode & 0o111:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
+    if not script.link:
+        return program
+    with contextlib.suppress(OSError):  # the link is gone, or the daemon may not read the file
+        with open(program, "rb") as file:
+            if file.read(len(ELF_MAGIC)) != ELF_MAGIC:
+                return program
+        may_get_root = 0 in (credentials.uid, credentials.gid, *credentials.groups)
+        may_get_root |= bool(status.st_mode & (stat.S_ISUID | stat.S_ISGID))
+        is_open_to_all = all(above.stat().st_mode & stat.S_IXOTH for above in Path(script.link).parents)
+        if not may_get_root and is_open_to_all and os.path.samestat(os.stat(script.link), status):
+            return script.link
+    return ""
 
 
 def _disk_stall_error(program: str) -> LocalProbeError | None:

@@ -29,6 +29,9 @@ COMM_LENGTH = 15
 NAME_FILE = "/proc/self/comm"
 
 DESCRIPTOR_TABLE_SIZE = 1024
+# Enough for the most probes at a time. Scripts inherit the limit, and some programs close every descriptor
+# below it, or size a table by it. The hard limit of a container can be a billion.
+DAEMON_DESCRIPTORS = 65536
 
 Warn = Callable[[str], None]
 SchedParam = ctypes.c_int * 16  # struct sched_param: the priority, and in musl reserved fields
@@ -53,12 +56,13 @@ def allow_core_files(options: Options, warn: Warn) -> None:
             write_setting("/proc/sys/kernel/core_pattern", options.core_pattern)
 
 
-def raise_descriptor_limit(warn: Warn) -> None:
-    """Use the hard limit: every running probe needs a descriptor."""
+def raise_descriptor_limit(warn: Warn, wanted: int | None = None) -> None:
+    """Raise the limit to `wanted`, or to the hard limit: every running probe needs a descriptor."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
+    limit = hard if wanted is None else min(wanted, hard)
+    if soft < limit:
         with warn_on_error(warn, "raise the limit of open files"):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
     # Grow the table of descriptors now. With threads, each doubling stops the process for up to 35 ms
     # (synchronize_rcu in expand_fdtable, fs/file.c).
     with contextlib.suppress(OSError):

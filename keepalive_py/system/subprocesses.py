@@ -15,26 +15,29 @@ import signal
 import subprocess
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 __all__ = [
-    "CommandResult", "Process", "reset_signals", "run", "run_blocking", "script_environment", "start",
-    "start_python", "tool_environment",
+    "INHERITED_NICE", "CommandResult", "Process", "reset_signals", "restore_locale_variable", "run",
+    "run_blocking", "script_environment", "start", "start_python", "tool_environment",
 ]  # fmt: skip
 
 # The directory that contains this package. A child Python needs it if the package is not installed.
 PACKAGE_PARENT: Final = os.path.realpath(__file__).rsplit("/", 3)[0] or "/"
 MAX_OUTPUT: Final = 1 << 24  # bytes of each stream
 KILL_TIMEOUT: Final = 1.0  # seconds; a process in an uninterruptible system call does not end
+SHELL: Final = "/bin/sh"
+INHERITED_NICE: Final = os.getpriority(os.PRIO_PROCESS, 0)  # before `checker_priority` changes it
 
 # keepalived removes the first three. The others belong to the daemon's own relation with systemd: with them a
-# script could report for the daemon, take its sockets or find its credentials (systemd.exec(5)).
+# script could report for the daemon or take its sockets (systemd.exec(5)).
 WITHHELD_FROM_SCRIPTS: Final = frozenset({
     "IFS", "LD_PRELOAD", "LD_LIBRARY_PATH",
     "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "MAINPID", "MANAGERPID", "SYSTEMD_EXEC_PID",
     "LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PID", "LISTEN_PIDFDID", "FDSTORE",
-    "CREDENTIALS_DIRECTORY", "JOURNAL_STREAM", "MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE",
+    "JOURNAL_STREAM", "MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE",
 })  # fmt: skip
 PASSED_TO_TOOLS: Final = ("HOME", "LOGNAME", "SHELL", "TMPDIR", "TZ", "USER")
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -64,6 +67,19 @@ def script_environment(environment: Mapping[str, str] | None = None) -> dict[str
     return {name: value for name, value in inherited.items() if name not in WITHHELD_FROM_SCRIPTS}
 
 
+def restore_locale_variable() -> None:
+    """Take back the LC_CTYPE that Python sets for itself in the C locale (PEP 538).
+
+    With it, grep and other programs in a script would read their input as UTF-8, and not as bytes.
+    """
+    with contextlib.suppress(OSError), open("/proc/self/environ", "rb") as file:
+        inherited = dict(entry.partition(b"=")[::2] for entry in file.read().split(b"\0"))
+        if b"LC_CTYPE" in inherited:
+            os.environb[b"LC_CTYPE"] = inherited[b"LC_CTYPE"]
+        else:
+            os.environ.pop("LC_CTYPE", None)
+
+
 def tool_environment() -> dict[str, str]:
     """Return the environment of system programs, which print English texts that we can parse."""
     passed = {name: os.environ[name] for name in PASSED_TO_TOOLS if name in os.environ}
@@ -75,19 +91,48 @@ def start(
     argv: Sequence[str],
     environment: Mapping[str, str],
     *,
+    name: str = "",
     user: int | None = None,
     group: int | None = None,
     extra_groups: Iterable[int] | None = None,
+    nice: int = INHERITED_NICE,
 ) -> Process:
     """Start a script without output. It keeps the daemon's working directory and umask, as with keepalived.
+
+    The file `argv[0]` is executed, and gets `name`, if there is one, as its own name. Programs such as pidof,
+    busybox and the Python of a virtual environment are links, and act by that name.
 
     Without `user`, Python uses vfork(2), which takes 0.2 ms. With `user` it has to fork, which copies the
     page tables. Raises OSError if the script cannot be executed.
     """
-    return subprocess.Popen(
-        argv, env=environment, stdout=DEVNULL, stderr=DEVNULL, user=user, group=group,
+    popen = partial(
+        subprocess.Popen, env=environment, stdout=DEVNULL, stderr=DEVNULL, user=user, group=group,
         extra_groups=extra_groups, **CLEAN,
     )  # fmt: skip
+    with _thread_at_nice(nice):
+        try:
+            return popen((name or argv[0], *argv[1:]), executable=argv[0])
+        except OSError as error:
+            if error.errno != errno.ENOEXEC:
+                raise
+        # A file without a `#!` line is run by the shell, as by execvp(3) and keepalived.
+        return popen((SHELL, *argv))
+
+
+@contextlib.contextmanager
+def _thread_at_nice(nice: int) -> Iterator[None]:
+    """Set the nice value of this thread for a moment, so that a child inherits it."""
+    own = os.getpriority(os.PRIO_PROCESS, 0)
+    if own == nice:
+        yield
+        return
+    with contextlib.suppress(PermissionError):
+        os.setpriority(os.PRIO_PROCESS, 0, nice)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(PermissionError):
+            os.setpriority(os.PRIO_PROCESS, 0, own)
 
 
 def start_python(module: str, descriptor: int, *others: int, words: Sequence[str] = ()) -> Process:

@@ -23,8 +23,6 @@ TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of th
 MAX_IDLE_TICKS: Final = 4  # if it uses no processor time
 MAX_BUSY_TICKS: Final = 30  # if it computes, as in a large reload
 MAX_UPGRADE_TICKS: Final = 120  # if an upgrade is replacing it
-# Scripts are started through the shell, which can also execute a file without `#!`.
-BY_SHELL: Final = ("/bin/sh", "-c", 'exec "$@"', "sh")
 
 
 def parent_time() -> int:
@@ -153,8 +151,8 @@ class SpareNotifier:
                 signal.signal(number, lambda *_: None)
         try:
             child = subprocesses.start(
-                (*BY_SHELL, *command.argv, *arguments), self.scripts.environment,
-                user=command.user, group=command.group, extra_groups=command.groups,
+                (*command.argv, *arguments), self.scripts.environment, name=command.link,
+                user=command.user, group=command.group, extra_groups=command.groups, nice=self.scripts.nice,
             )  # fmt: skip
             self._children.append(child)
         except OSError as error:

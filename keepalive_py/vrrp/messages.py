@@ -24,6 +24,7 @@ class Command:
     """A script with the numbers of its user and groups. None: those of the daemon."""
 
     argv: tuple[str, ...]
+    link: str = ""  # see `Script.link`
     user: int | None = None
     group: int | None = None
     groups: tuple[int, ...] | None = None
@@ -39,6 +40,7 @@ class SpareScripts:
 
     commands: Mapping[tuple[str, str], Mapping[str, Command]] = field(default_factory=dict)
     environment: Mapping[str, str] = field(default_factory=dict)
+    nice: int = 0
 
 
 @dataclass(frozen=True, slots=True)

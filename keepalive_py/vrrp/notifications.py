@@ -25,7 +25,7 @@ from keepalive_py.notify.script_needs import with_rights_remedy
 from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.problem import Problem
-from keepalive_py.system.subprocesses import script_environment
+from keepalive_py.system.subprocesses import INHERITED_NICE, script_environment
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.script_queue import ScriptQueue
 
@@ -184,5 +184,6 @@ def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
                 with contextlib.suppress(LocalProbeError):  # a script whose account is missing never runs
                     user = launcher.credentials_of(script)
                     credentials = () if user is None else (user.uid, user.gid, user.groups)
-                    commands.setdefault(key, {})[state] = messages.Command(script.argv, *credentials)
-    return messages.SpareScripts(commands, script_environment() if commands else {})
+                    command = messages.Command(script.argv, script.link, *credentials)
+                    commands.setdefault(key, {})[state] = command
+    return messages.SpareScripts(commands, script_environment() if commands else {}, INHERITED_NICE)

@@ -170,6 +170,7 @@ class Preparation:
         variables = {
             key: value for key, value in self.environment.items() if f"{key}={value}" not in systemd_defaults
         }
+        variables.pop("CREDENTIALS_DIRECTORY", None)  # our unit gets one of its own, with the same files
         if self.control not in (None, control_name()):  # there is a socket, but not at the default path
             variables[CONTROL_VARIABLE] = str(self.control)  # ExecReload needs it.
         return variables

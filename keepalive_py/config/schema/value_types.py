@@ -74,6 +74,7 @@ class Script:
     group: str | None = None  # likewise
     where: Span | None = field(default=None, compare=False)
     # If the configured program is a symbolic link and `argv` has its target, this is the configured path.
+    # The program is started under this name.
     link: str = field(default="", compare=False)
     then: tuple[Script, ...] = ()  # the further commands of a list (`a; b`)
     # The variables that only this run gets.

@@ -17,6 +17,8 @@ that count itself, `_forget_child` lowers it, and `_is_due_to_pause` asks whethe
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import os
 from collections.abc import Callable, Mapping
 
 from keepalive_py.checkers.operations import Exit, ProbeFailed
@@ -35,6 +37,11 @@ __all__ = ["BAD", "ScriptTrackers"]
 
 GOOD = 1
 BAD = 0
+# What a shell means by these exit statuses. The script's output, which would say more, is discarded.
+STATUS_MEANINGS = {
+    126: ", as a shell does if it may not execute a command",
+    127: ", as a shell does if a command is not installed, or not in the daemon's PATH",
+}
 OnValue = Callable[[str, int], None]
 RunCheck = Callable[[TrackScript, Report], Callable[[], None]]  # returns the function that ends it
 
@@ -55,7 +62,7 @@ class ScriptRun:
         self.launcher = launcher
         self.on_value = on_value
         self.value: int | None = BAD if script.init_fail else None
-        self.logged_text = ""  # of the last result, to log only changes; "" before the first
+        self.has_run = False
         self.failure = ""  # why its last failed run has failed; shown while `value` is BAD
         self._uses_rise_and_fall = False  # until then, a single result decides `value`
         self._contrary_results = 0  # the results in a row that contradict `value`
@@ -190,25 +197,33 @@ class ScriptRun:
         is_good, text = describe(outcome)
         if not is_good:  # "failed (due to signal 9)" becomes "due to signal 9"
             self.failure = text.removeprefix("failed (").removesuffix(")").replace("timed_out", "timed out")
+            if exit_status is not None:
+                self.failure += f"{STATUS_MEANINGS.get(exit_status, '')} ({self._how_to_see_output()})"
         self._count_result(is_good, text)
+
+    def _how_to_see_output(self) -> str:
+        assert self.script.script is not None
+        user = os.geteuid()
+        with contextlib.suppress(LocalProbeError):  # a reload has just removed the account
+            if credentials := self.launcher.credentials_of(self.script.script):
+                user = credentials.uid
+        return f"to see its output, run it as {f'uid {user}' if user else 'root'}"
 
     def _count_result(self, is_good: bool, text: str) -> None:
         """Count a result. The first one after the start decides alone."""
         value = GOOD if is_good else BAD
         is_first = not self._uses_rise_and_fall
         self._uses_rise_and_fall = True
-        if text != self.logged_text:
-            log.info(f"VRRP_Script({self.script.name}) {text}")
-            self.logged_text = text
-        if value == self.value:
-            self._contrary_results = 0
-            return
-        self._contrary_results += 1
+        self.has_run = True
+        self._contrary_results = 0 if value == self.value else self._contrary_results + 1
         needed_in_a_row = self.script.rise if is_good else self.script.fall
+        # Alert rules look for this line, and keepalived writes it only when the value is decided.
         if is_first or self._contrary_results >= needed_in_a_row:
-            self.value = value
+            log.info(f"VRRP_Script({self.script.name}) {text}")
             self._contrary_results = 0
-            self.on_value(self.script.name, value)
+            if value != self.value:
+                self.value = value
+                self.on_value(self.script.name, value)
 
 
 def describe(outcome: Exit | ProbeFailed) -> tuple[bool, str]:
@@ -253,8 +268,8 @@ class ScriptTrackers:
                 continue
             run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value, self._run_check)
             if name in stopped:
-                run.continue_with(stopped[name].value, has_result=bool(stopped[name].logged_text))
-                run.logged_text = stopped[name].logged_text
+                run.continue_with(stopped[name].value, has_result=stopped[name].has_run)
+                run.has_run = stopped[name].has_run
                 run.failure = stopped[name].failure
             elif inherited and name in inherited:
                 run.continue_with(inherited[name], has_result=True)

@@ -21,7 +21,7 @@ COMMON = {*(each.name for each in fields(CheckConfig)), "is_bindto_optional"}
 NOT_READ = {
     # The first sets the pace of a subscription, and the second has no effect.
     **{kind: {"fast_recovery", "urls.regex_stack"} for kind in ("HTTP_GET", "SSL_GET")},
-    "MISC_CHECK": {"script.command", "script.link", "script.then"},  # `argv` is what runs
+    "MISC_CHECK": {"script.command", "script.then"},  # `argv` is what runs
     "SMTP_CHECK": {"hosts"},  # each becomes a check
     "PING_CHECK": {"bind_port", "fwmark", "service_path", "target.port"},
     "EXPECT_CHECK": {"tls"},  # `tls_verify` in the example implies it

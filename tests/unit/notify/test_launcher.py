@@ -68,9 +68,9 @@ async def test_scripts_start_once_and_in_order_on_a_slow_disk(engine: Engine, mo
     started = []
     start = children.start
 
-    def record(argv, environment):
+    def record(argv, environment, **options):
         started.append(argv[0])
-        return start(argv, environment)
+        return start(argv, environment, **options)
 
     monkeypatch.setattr(children, "start", record)
     monkeypatch.setattr("keepalive_py.notify.scripts.HELD_UP_RETRY", 0.01, raising=False)

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -15,6 +17,7 @@ from until import until
 
 from keepalive_py.checkers.operations import Exit, Probe, Run
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
 from keepalive_py.probing import Credentials, child_end, children
 from keepalive_py.system.subprocesses import script_environment
@@ -155,6 +158,61 @@ async def test_another_user_s_script_without_a_first_line_is_run_by_the_shell(
     command = script(tmp_path / "plain", "exit 7\n")
 
     assert await other_user.run(running(command)) == Passed("7 None False")
+
+
+def linked_shell(directory: Path, target: str = "/bin/sh") -> Script:
+    """Return a command that writes its own name and the file that was executed."""
+    (directory / "link").symlink_to(target)
+    report = f"{{ head -zn1 /proc/$$/cmdline; cat /proc/$$/comm; }} > {directory}/out"
+    return Script((os.path.realpath(target), "-c", report), "link", link=f"{directory}/link")
+
+
+async def test_a_program_gets_the_name_of_its_link(real: Any, tmp_path: Path) -> None:
+    command = linked_shell(tmp_path)
+
+    assert await real.run(running(command)) == Passed("0 None False")
+    assert (tmp_path / "out").read_text() == f"{command.link}\0{Path(command.argv[0]).name}\n"
+
+
+@needs_root
+@pytest.mark.parametrize("change", ["none", "other target", "removed", "closed directory"])
+async def test_another_user_s_program_is_the_checked_file_under_the_name_of_its_link(
+    other_user: Any, tmp_path: Path, change: str
+) -> None:
+    (directory := tmp_path / "links").mkdir()
+    directory.chmod(0o700 if change == "closed directory" else 0o755)
+    command = linked_shell(directory)
+    command = replace(command, argv=(*command.argv[:2], command.argv[2].replace("/links", "")))
+    if change in ("other target", "removed"):
+        os.unlink(command.link)
+    if change == "other target":
+        os.symlink("/bin/false", command.link)
+
+    assert await other_user.run(running(command)) == Passed("0 None False")
+    assert (tmp_path / "out").read_text().startswith(f"{command.link}\0")
+
+
+@needs_root
+@pytest.mark.parametrize(
+    ("credentials", "mode", "is_by_link"),
+    [
+        (Credentials(65534, 65534), 0o755, True),
+        (Credentials(65534, 0), 0o755, False),
+        (Credentials(65534, 65534, (0,)), 0o755, False),
+        (Credentials(0, 65534), 0o755, False),
+        (Credentials(65534, 65534), 0o4755, False),
+        (Credentials(65534, 65534), 0o2755, False),
+    ],
+)
+def test_only_a_program_without_rights_of_root_is_executed_through_its_link(
+    tmp_path: Path, credentials: Credentials, mode: int, is_by_link: bool
+) -> None:
+    open_to_all(tmp_path)
+    program = shutil.copy("/bin/true", tmp_path)
+    os.chmod(program, mode)
+    command = linked_shell(tmp_path, program)
+
+    assert children._path_for_wrapper(command, credentials) == (command.link if is_by_link else "")
 
 
 @pytest.mark.slow

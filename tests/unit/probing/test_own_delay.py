@@ -119,7 +119,7 @@ async def engine():
 
 
 async def test_a_start_without_memory_is_an_error_of_this_node(engine, monkeypatch):
-    def start(*_):
+    def start(*_, **__):
         raise MemoryError
 
     monkeypatch.setattr(children, "start", start)

@@ -87,7 +87,7 @@ async def test_one_that_says_too_much_is_killed(started: asyncio.Queue[Process])
 
 DAEMON_VARIABLES = {
     "NOTIFY_SOCKET": "/run/systemd/notify", "WATCHDOG_USEC": "1", "LISTEN_FDS": "1",
-    "CREDENTIALS_DIRECTORY": "/run/credentials/x", "LD_PRELOAD": "", "IFS": " ",
+    "LD_PRELOAD": "", "IFS": " ",
 }  # fmt: skip
 
 

@@ -19,6 +19,7 @@ from keepalive_py.config.blocks.vrrp.tracking import ProcessTracker
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.verdict import Reason
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.probing import Credentials
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.probing.exec_errors import cannot_execute
 from keepalive_py.probing.reactor import Reactor
@@ -45,6 +46,9 @@ class Launcher:
     def launch(self, script: Script, timeout: float, on_exit: Callable[[Any], None]) -> Any:
         self.end = on_exit
         return self
+
+    def credentials_of(self, script: Script) -> Credentials:
+        return Credentials(65534, 65534)
 
     def cancel(self) -> None:
         self.end = lambda outcome: None
@@ -111,6 +115,25 @@ async def test_a_script_that_could_not_start_says_nothing() -> None:
     trackers, launcher, values = track()
     results(trackers, launcher, GOOD, LocalProbeError(Reason.LOCAL_ERROR, "no memory"), GOOD)
     assert values == [1]
+
+
+async def test_a_failure_is_logged_only_when_it_counts(said: list[str]) -> None:
+    trackers, launcher, _ = track(fall=2)
+    results(trackers, launcher, GOOD, BAD, GOOD, BAD)
+    assert [line for line in said if "VRRP_Script" in line] == ["VRRP_Script(s) succeeded"]
+
+    results(trackers, launcher, BAD, BAD, BAD)
+    assert said.count("VRRP_Script(s) failed (exited with status 1)") == 1
+
+
+async def test_a_failure_says_what_its_status_means_and_how_to_see_more() -> None:
+    trackers, launcher, _ = track()
+    results(trackers, launcher, Exit(status=127))
+
+    assert trackers.runs["s"].failure == (
+        "exited with status 127, as a shell does if a command is not installed, or not in the daemon's PATH"
+        " (to see its output, run it as uid 65534)"
+    )
 
 
 async def test_init_fail_is_a_failure_until_the_first_success() -> None:
