@@ -117,7 +117,9 @@ async def test_a_script_that_could_not_start_says_nothing() -> None:
     assert values == [1]
 
 
-async def test_a_failure_is_logged_only_when_it_counts(said: list[str]) -> None:
+async def test_a_failure_is_logged_only_when_it_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+    said: list[str] = []
+    monkeypatch.setattr("keepalive_py.system.log.info", said.append)
     trackers, launcher, _ = track(fall=2)
     results(trackers, launcher, GOOD, BAD, GOOD, BAD)
     assert [line for line in said if "VRRP_Script" in line] == ["VRRP_Script(s) succeeded"]
