@@ -43,7 +43,6 @@ from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.handover import load_masters, save_masters
 from keepalive_py.vrrp.host import VrrpHost
-from keepalive_py.vrrp.known_peers import KnownPeers
 from keepalive_py.vrrp.notifications import Notifications, spare_scripts
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.settings import match_routers
@@ -95,7 +94,6 @@ class InstanceView(NamedTuple):
     status: Mapping[str, Any]
     is_drained: bool
     unfit: str
-    has_heard_peer: bool = False
 
 
 class VrrpComponent(Component):
@@ -131,7 +129,6 @@ class VrrpComponent(Component):
         self._unsupported_by_python: dict[str, str] = {}
         self._has_all_services = True  # every virtual server is at an address of VRRP
         self._masters_from_keepalived: tuple[str, ...] = ()  # masters that were taken over from keepalived
-        self._known_peers = KnownPeers(options.state)
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
         self._status_request: asyncio.TimerHandle | None = None
@@ -350,8 +347,7 @@ class VrrpComponent(Component):
         unfit = self._unfit_instances()
         for name, addresses in self._addresses_by_instance().items():
             status = self._with_script_failures(self._instances.get(name, {}))
-            has_heard_peer = name in self._known_peers.instances
-            yield InstanceView(name, status, self._is_drained(addresses), unfit.get(name, ""), has_heard_peer)
+            yield InstanceView(name, status, self._is_drained(addresses), unfit.get(name, ""))
 
     def _with_script_failures(self, status: Mapping[str, Any]) -> Mapping[str, Any]:
         """Add to a status why its tracked scripts fail. They run here, so the VRRP process does not know."""
@@ -427,7 +423,6 @@ class VrrpComponent(Component):
         supervisor = Supervisor(
             self._on_message, self._first_messages, self._on_tick, self._options.pid_file, self._options.host
         )
-        await self._known_peers.load()
         masters = await self._inherit_masters(config)
         routers = self._settings.routers
         states = dict.fromkeys(masters, "MASTER")
@@ -549,7 +544,6 @@ class VrrpComponent(Component):
         is_first = not self._instances
         self._instances = dict(status.instances)
         self._groups = status.groups
-        self._known_peers.update(status.instances)
         self._has_status.set()
         # Instances that continue from a previous process send no `StateChanged`, so the node has to learn of
         # them from the first status.

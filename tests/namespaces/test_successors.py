@@ -79,21 +79,45 @@ def test_a_later_failure_of_the_successor_leaves_the_drain(pair):
     assert reasons(pair, 1) == ["job"]
 
 
-def test_a_peer_is_remembered_through_a_restart_and_a_lone_node_is_not_verified(pair):
-    pair.daemons[0].stop()
-    daemon = pair.daemons[1]
-    daemon.stop()
-    daemon.start_and_wait()
-    pair.wait_served(dict.fromkeys(VIPS, 1))
-    assert pair.command(1, DRAIN).returncode == 1
+def test_a_master_that_has_never_heard_its_peer_needs_a_successor_too(tmp_path):
+    with contextlib.closing(Site(tmp_path, "new-pair")) as pair:
+        drain_the_peer(pair)
+        assert [row["has_heard_peer"] for row in pair.get(0, "/v1/vrrp")["instances"]] == [False, False]
+        done = pair.command(0, DRAIN)
+        assert (done.returncode, reasons(pair, 0)) == (1, []), done
+        assert done.stderr.index("repair the peer") < done.stderr.index("--force")
+        with pytest.raises(KeepaliveError, match="right for a lone node"):
+            asyncio.run(Control(pair.daemons[0].control).drain(node=True, wait=1))
+        pair.wait_served(pair.masters)
 
+        assert pair.command(1, "undrain --node").returncode == 0
+        assert pair.command(0, DRAIN).returncode == 0
+        pair.wait_served(dict.fromkeys(VIPS, 1))
+
+
+def test_an_instance_that_is_still_starting_needs_a_successor(pair):
+    pair.daemons[1].stop()
+    daemon = pair.daemons[0]
     daemon.stop()
-    (daemon.directory / "state/vrrp-peers.json").unlink()
+    daemon.config.write_text("global_defs {\nvrrp_startup_delay 4\n}\n" + daemon.config.read_text())
     daemon.start_and_wait()
+    assert pair.command(0, DRAIN).returncode == 1
+    pair.wait_served(dict.fromkeys(VIPS, 0))
+
+
+def test_a_sync_group_has_a_successor_once_any_member_hears_one(pair):
+    """As with a second cable that has failed, the adverts of one instance do not arrive."""
+    own, peer = pair.daemons
+    peer.config.write_text(peer.config.read_text().replace("virtual_router_id 2", "virtual_router_id 3"))
+    peer.reload_and_wait()
+    done = pair.command(0, DRAIN)
+    assert (done.returncode, "vrrp_instance blog" in own.tail()) == (1, True), done
+
+    own.config.write_text(own.config.read_text() + "vrrp_sync_group all {\ngroup {\nshop\nblog\n}\n}\n")
+    own.reload_and_wait()
+    done = pair.command(0, DRAIN)
+    assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "no longer announced"), done
     pair.wait_served(dict.fromkeys(VIPS, 1))
-    done = pair.command(1, "drain --node --wait 1s")
-    assert (done.returncode, "not verified: no other master" in done.stdout) == (0, True), done
-    assert reasons(pair, 1) == [""]
 
 
 def test_an_address_that_is_drained_on_both_nodes_needs_no_successor(pair):

@@ -62,8 +62,8 @@ SUCCESSOR_SECONDS: Final = Field(
     type="number",
     default=0.0,
     least=0,
-    doc="With `node`: end this drain if no other node takes the VRRP instances over. An instance that has "
-    "never heard a peer listens for at most this time. The list has the result in `successor`. 0: no watch.",
+    doc="With `node`: end this drain if no other node takes the VRRP instances over. An instance that cannot "
+    "listen keeps trying for at least this time. The list has the result in `successor`. 0: no watch.",
 )
 ONLY_REASON: Final = Field(
     name="reason", default="", doc="Remove only the override with this reason.", example="disk is replaced"

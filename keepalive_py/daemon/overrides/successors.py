@@ -9,9 +9,9 @@ Only a drain that asks for the watch is ended, and only until a successor was he
 the peer must not bring back a node on which somebody is working. So an earlier drain that the watched one has
 replaced returns in its place. A stop of the daemon ends the watched drains too, since their commands fail.
 
-Silence proves nothing for an instance that has never heard a peer, which may be alone on purpose, so its
-drain stays. If the silence is deceptive, the operator loses the drain, and this node competes for the
-addresses as it did before.
+A backup is silent, so a master cannot tell a healthy peer from none before it gives way. Silence afterwards
+always ends the drain, also on a lone node, which needs `--force`. If the silence is deceptive, the operator
+loses the drain, and this node competes for the addresses as it did before.
 """
 
 from __future__ import annotations
@@ -66,14 +66,17 @@ class Successors(Component):
     async def note_instances(self) -> None:
         """Before a drain of the node, remember which instances it takes out.
 
-        A backup counts too, because it may be about to take over. So does an instance that an earlier drain
-        of the node has taken out, or after a restart one that has no other fault.
+        A backup counts too, because it may be about to take over, and so does an instance that is starting.
+        So does one that an earlier drain of the node has taken out, or after a restart one that has no other
+        fault.
         """
         await self._vrrp.refresh()
         self._taken_out = {view.name for view in self._vrrp.views() if self._would_serve(view)}
 
     def _would_serve(self, view: InstanceView) -> bool:
         if view.status.get("state") in ("MASTER", "BACKUP"):
+            return True
+        if view.status.get("state", "INIT") == "INIT" and not view.status.get("faults"):
             return True
         has_no_other_fault = view.status.get("faults", {}).keys() <= {"yield"}
         return (view.name in self._taken_out or has_no_other_fault) and self._is_out_by_node_drain(view)
@@ -88,7 +91,7 @@ class Successors(Component):
         return ALL in drained_names or "yield" in view.status.get("faults", {})
 
     def watch(self, drain: Drain, seconds: float, replaced: Sequence[Drain]) -> None:
-        """Begin to watch a drain of the node. An instance without a known peer listens only for `seconds`."""
+        """Begin to watch a drain of the node. An instance that cannot listen gets at least `seconds`."""
         present = self._node.drains.all_of(ALL, time.time())
         self._results = {other: result for other, result in self._results.items() if other in present}
         if not self._taken_out:
@@ -118,16 +121,38 @@ class Successors(Component):
             await self._vrrp.refresh()
             if drain not in self._node.drains.all_of(ALL, time.time()):
                 return
-            views = (view for view in self._vrrp.views() if view.name in self._taken_out)
-            unheard = [view for view in views if not _hears_master(view)]
-            if deserted := [view.name for view in unheard if view.has_heard_peer and _knows_silence(view)]:
-                await self._end(drain, f"no other node has taken over vrrp_instance {abbreviate(deserted)}")
+            unheard = self._unheard_groups()
+            undecided = [
+                group
+                for group in unheard
+                if any(_may_still_hear(view, now() - began, seconds) for view in group)
+            ]
+            deserted = [
+                group for group in unheard if group not in undecided and any(map(_knows_silence, group))
+            ]
+            if deserted:
+                names = abbreviate(_names(deserted))
+                await self._end(drain, f"no other node has taken over vrrp_instance {names}")
                 return
-            names = [view.name for view in unheard]
-            if not any(_may_still_hear(view, now() - began, seconds) for view in unheard):
-                self._set_result(drain, NOT_VERIFIED if unheard else HEARD, names)
+            if not undecided:
+                self._set_result(drain, NOT_VERIFIED if unheard else HEARD, _names(unheard))
                 return
-            self._set_result(drain, PENDING, names)
+            self._set_result(drain, PENDING, _names(unheard))
+
+    def _unheard_groups(self) -> list[list[InstanceView]]:
+        """Return the sync groups that are taken out, and of which no member hears a master.
+
+        An instance without a sync group counts as a group of its own.
+        """
+        groups: dict[tuple[str, str], list[InstanceView]] = {}
+        for view in self._vrrp.views():
+            group = view.status.get("group")
+            groups.setdefault(("group", group) if group else ("instance", view.name), []).append(view)
+        return [
+            members
+            for members in groups.values()
+            if any(view.name in self._taken_out for view in members) and not any(map(_hears_master, members))
+        ]
 
     async def _end(self, drain: Drain, why: str) -> None:
         present = self._node.drains.all_of(ALL, time.time())
@@ -146,9 +171,13 @@ class Successors(Component):
         await cancel_and_wait(list(self._tasks))
 
 
+def _names(groups: Sequence[Sequence[InstanceView]]) -> list[str]:
+    return [view.name for members in groups for view in members]
+
+
 def _hears_master(view: InstanceView) -> bool:
-    """Until the instance is in FAULT, `other_master` is about the time before the drain."""
-    return view.status.get("state") == "FAULT" and view.status.get("other_master") is True
+    """While the instance is still master or backup, `other_master` is about the time before the drain."""
+    return view.status.get("state") in ("FAULT", "INIT") and view.status.get("other_master") is True
 
 
 def _knows_silence(view: InstanceView) -> bool:
@@ -157,7 +186,5 @@ def _knows_silence(view: InstanceView) -> bool:
 
 
 def _may_still_hear(view: InstanceView, waited: float, seconds: float) -> bool:
-    """Tell whether to go on listening. The caller's `seconds` count only if no peer is known."""
     interval = max(view.status.get("advert_interval_seconds", 0.0), 1.0)
-    limit = MAX_INTERVALS * interval
-    return not _knows_silence(view) and waited < (max(limit, seconds) if view.has_heard_peer else seconds)
+    return not _knows_silence(view) and waited < max(MAX_INTERVALS * interval, seconds)

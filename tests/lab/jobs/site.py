@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import shlex
+import shutil
 import socket
 import subprocess
 from pathlib import Path
@@ -13,10 +14,12 @@ from keepalive_py.lab.host import Host
 from keepalive_py.lab.waiting import eventually
 from lab.etcd import Etcd
 
-KINDS = ("node", "pair", "cluster")
+# In a `pair` each node is master of one address. In a `new-pair` the first node has both, and has never heard
+# its peer.
+KINDS = ("node", "pair", "cluster", "new-pair")
 SERVERS = ("10.0.0.11", "10.0.0.12", "10.0.0.13")
 PORT = 7000
-VIPS = {"shop": "10.0.0.101", "blog": "10.0.0.102"}  # by service; the first node prefers the first
+VIPS = {"shop": "10.0.0.101", "blog": "10.0.0.102"}  # by service
 ETCD_URL = "http://10.0.0.254:2379"
 LIMIT = 90.0  # seconds for a command, or until a master serves
 TARGET_FIELDS = ("server", "service", "vip", "node")
@@ -67,6 +70,7 @@ class Site:
     def __init__(self, directory, kind, programs=(None, None)):
         self.kind = kind
         self.nodes = range(1 if kind == "node" else 2)
+        self.masters = {"shop": 0, "blog": 1 if kind in ("pair", "cluster") else 0}  # while all is well
         self.daemons = []
         self._closing = contextlib.ExitStack()
         try:
@@ -96,8 +100,26 @@ class Site:
             if self.kind == "node":
                 host.add_addresses("eth0", *VIPS.values())
             self._start_daemon(node, host, directory / f"lb{node}", programs[node])
-            # Alone, the first node is master of both addresses. So each node hears the other.
-            self.wait_served(dict(zip(VIPS, (0, node), strict=True)))
+            self._wait_joined(node)
+
+    def _wait_joined(self, node):
+        """Wait until a node that has started after the lower ones has its role."""
+        self.wait_served({service: min(master, node) for service, master in self.masters.items()})
+        if self.kind != "node":
+            eventually(
+                lambda: all(row["state"] != "INIT" for row in self.get(node, "/v1/vrrp")["instances"]),
+                within=LIMIT,
+                what="the start of VRRP",
+            )
+        if self.kind == "cluster":
+            eventually(lambda: self._follows_all(node + 1), within=LIMIT, what="the nodes in etcd")
+
+    def _follows_all(self, count):
+        views = [self.get(node, "/v1/cluster") for node in range(count)]
+        return all(not view["error"] and len(view["nodes"]) == count for view in views)
+
+    def get(self, node, resource):
+        return Client(str(self.daemons[node].control)).get(resource)
 
     def _host(self, name):
         host = Host(name)
@@ -119,7 +141,8 @@ class Site:
             daemon.program = str(programs / "keepalive-py")
         blocks = [f"local_address_group local {{\n    10.200.0.{node + 1}\n}}\n", *map(virtual_server, VIPS)]
         if self.kind != "node":
-            blocks += [vrrp_instance(index + 1, service, index == node) for index, service in enumerate(VIPS)]
+            for number, (service, master) in enumerate(self.masters.items(), 1):
+                blocks.append(vrrp_instance(number, service, master == node))
         if self.kind == "cluster":
             blocks.append(f"cluster {{\n    name web\n    node lb{node}\n    endpoint {ETCD_URL}\n}}\n")
         daemon.config.write_text("".join(blocks))
@@ -176,8 +199,35 @@ class Site:
             what=f"clients through the nodes {nodes}",
         )
 
+    @contextlib.contextmanager
+    def down(self, node, how):
+        """Have a node down during the block: `stopped`, or `cut off` from the switch."""
+        if how == "stopped":
+            self.daemons[node].stop()
+        else:
+            self._switch.ip(f"link set lb{node} down")
+        try:
+            yield
+        finally:
+            if how == "stopped":
+                self.daemons[node].start_and_wait()
+            else:
+                self._switch.ip(f"link set lb{node} up")
+            if self.kind == "cluster":
+                eventually(lambda: self._follows_all(2), within=LIMIT, what="the return to etcd")
+
+    def restart(self, *, is_new=False):
+        """Stop all nodes, and start them in order. `is_new` deletes what they have stored."""
+        for daemon in reversed(self.daemons):
+            daemon.stop()
+        for node, daemon in enumerate(self.daemons):
+            if is_new:
+                shutil.rmtree(daemon.directory / "state")
+            daemon.start_and_wait()
+            self._wait_joined(node)
+
     def reset(self):
-        """End all overrides, and wait until each node is master of its own address."""
+        """End all overrides, and wait until each node is master of its own addresses."""
         for daemon in self.daemons:
             client = Client(str(daemon.control))
 
@@ -192,7 +242,12 @@ class Site:
                 return not rows
 
             eventually(is_clean, within=LIMIT, what="the end of all overrides")
-        self.wait_served(dict(zip(VIPS, (0, self.nodes[-1]), strict=True)))
+        self.wait_served(self.masters)
+        # The master hears its peer only when it gives way.
+        if self.kind == "new-pair" and any(
+            row["has_heard_peer"] for row in self.get(0, "/v1/vrrp")["instances"]
+        ):
+            self.restart(is_new=True)
 
     def close(self):
         self._closing.close()

@@ -110,7 +110,10 @@ def _successor_of(created: Row, drains: list[Row], control: str) -> Row | None:
         )
     lines = [
         "this command's drain has ended, and no other node was heard to take over as VRRP master",
-        "  hint: run `keepalive-ctl vrrp` on the peer, which may be drained or down, or use --force",
+        "  hint: repair the peer, or first switch over the application that it tracks; `keepalive-ctl vrrp` "
+        "on the peer shows why it is not master",
+        "  hint: --force keeps the drain and leaves the addresses with nobody, which is right for a lone "
+        "node",
     ]
     if drains:
         lines.append(f"this node stays out by an earlier drain: {summary(drains[0])}")
