@@ -287,14 +287,15 @@ class Overrides:
             narrower += overrides
         return applying
 
-    def drains_of(self, vs: VirtualServer, endpoint: Endpoint) -> Iterator[Override]:
-        """Yield each drain that must end before the server gets clients, also one that a disable covers."""
+    def keeping_out(self, vs: VirtualServer, endpoint: Endpoint, action: Action) -> Iterator[Override]:
+        """Yield each drain, or each disable, that must end before the server gets clients, also a covered
+        one."""
         narrower_weights: list[Override] = []
         for key in keys_matching(vs_name(vs), endpoint):
             overrides = self.all_of(key)
             for override in overrides:
-                is_drain = override.action is Action.DRAIN
-                if is_drain and not any(weight.is_exception_to(override) for weight in narrower_weights):
+                has_exception = any(weight.is_exception_to(override) for weight in narrower_weights)
+                if override.action is action and not has_exception:
                     yield override
             narrower_weights += (override for override in overrides if override.action is Action.WEIGHT)
 

@@ -24,11 +24,12 @@ SCRIPTS = [
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_success_has_its_effect(kind, tmp_path):
     with contextlib.closing(Site(tmp_path, kind)) as site:
-        for seed in range(KINDS.index(kind), 6, len(KINDS)):
+        for seed in range(KINDS.index(kind), 7, len(KINDS)):
             assert play(site, seed)[1] == ""
 
 
-@pytest.mark.parametrize("release", ["7f074a8", "56a5c93"])
+@pytest.mark.release(only=["7f074a8"])
+@pytest.mark.parametrize("release", ["7f074a8", "56a5c93", "22a717c"])
 def test_released_scripts_work_on_each_node_of_a_mixed_cluster(release, tmp_path):
     programs = Installation(tmp_path / "venv", release).bin
     with contextlib.closing(Site(tmp_path, "cluster", (None, programs))) as site:

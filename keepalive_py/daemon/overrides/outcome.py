@@ -22,21 +22,25 @@ def remaining_overrides(overrides: Overrides, keys: Sequence[Key], servers: Serv
 
     `kept` are the overrides of the `keys`, and `prevailing` those in force on any of the `servers`.
     `still_drained` has the drains that keep the target out, and is empty if one of its servers is neither
-    drained nor disabled.
+    drained nor disabled. `still_disabled` has such disables, and in any case the `kept` ones in force.
     """
     kept = [override for key in keys for override in overrides.all_of(key)]
     applying = [overrides.of(service.vs, server.rs.endpoint) for service, server in servers]
-    drains: dict[Override, None] = {}
-    if not servers:
-        # The server is in no pool now. Its drains apply again when it returns, as from DNS.
-        drains = dict.fromkeys(override for override in kept if override.action is Action.DRAIN)
-    elif all(override is not None and override.action is not Action.WEIGHT for override in applying):
-        for service, server in servers:
-            drains |= dict.fromkeys(overrides.drains_of(service.vs, server.rs.endpoint))
+    is_out = all(override is not None and override.action is not Action.WEIGHT for override in applying)
+    is_disabled = not servers or any(each is not None and each.action is Action.DISABLE for each in applying)
+
+    def in_force(action: Action) -> list[Override]:
+        if not servers:  # The server is in no pool now. Its overrides apply again when it returns.
+            return [override for override in kept if override.action is action]
+        found = (overrides.keeping_out(service.vs, server.rs.endpoint, action) for service, server in servers)
+        return list(dict.fromkeys(override for of_server in found for override in of_server))
+
+    disables = in_force(Action.DISABLE) if is_disabled else []
     return {
         "kept": [override.as_json() for override in kept],
         "prevailing": [override.as_json() for override in dict.fromkeys(applying) if override is not None],
-        "still_drained": [drain.as_json() for drain in drains],
+        "still_drained": [drain.as_json() for drain in in_force(Action.DRAIN)] if is_out else [],
+        "still_disabled": [each.as_json() for each in disables if is_out or each in kept],
     }
 
 

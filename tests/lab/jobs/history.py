@@ -89,6 +89,13 @@ class Promises:
             )
         ]
 
+    def stays_disabled(self, target):
+        """Tell whether a disable of this very target is in force, or another while all of it is out."""
+        left = [self.keeping_out(service, target.address) for service in target.services]
+        is_out = all(any(each.action in ("drain", "disable") for each in others) for others in left)
+        disables = [each for others in left for each in others if each.action == "disable"]
+        return any(is_out or each.target == target for each in disables)
+
     def serving(self, service):
         return {address for address in SERVERS if not self.keeping_out(service, address)}
 
@@ -109,7 +116,8 @@ class History:
         self.job_reason = self.chance.choice(["deployment", "deployment {run}", ""])
         self.job_names_its_drain = self.chance.random() < 0.5
         self.job_target = self.random_target()
-        self.is_about_nodes = site.kind != "node" and self.chance.random() < 0.6
+        self.is_about_nodes = site.kind == "new-pair" or (site.kind != "node" and self.chance.random() < 0.6)
+        self.nodes_up = list(site.nodes)
         self.runs = 0
 
     def random_target(self):
@@ -120,11 +128,28 @@ class History:
     def play(self):
         """Raises Violation."""
         try:
-            for _ in range(STEPS):
-                self.chance.choice([self.run_job, self.act_as_operator])()
-            self.check_clients()
+            steps_alone = self.chance.choice([0, 0, 0, 1, 2]) if self.is_about_nodes else 0
+            if steps_alone:
+                self.play_with_a_peer_down(steps_alone)
+            self.take_steps(STEPS - steps_alone)
         except LabError as error:
             raise Violation(str(error)) from None
+
+    def take_steps(self, count):
+        for _ in range(count):
+            self.chance.choice([self.run_job, self.act_as_operator])()
+        self.check_clients()
+
+    def play_with_a_peer_down(self, steps):
+        node = self.chance.choice(self.site.nodes)
+        how = self.chance.choice(["stopped", "cut off"])
+        self.log.append(f"lb{node} is {how}")
+        self.counts["peers that are down"] += 1
+        with self.site.down(node, how):
+            self.nodes_up.remove(node)
+            self.take_steps(steps)
+        self.nodes_up = list(self.site.nodes)
+        self.log.append(f"lb{node} is back")
 
     def run(self, node, line):
         done = self.site.command(node, f"{line} --json")
@@ -140,7 +165,8 @@ class History:
         self.runs += 1
         reason = self.job_reason.format(run=self.runs)
         named = reason if self.job_names_its_drain else ""
-        for node in self.site.nodes if self.is_about_nodes else self.nodes_to_tell():
+        nodes = self.nodes_up[:: self.chance.choice([1, -1])] if self.is_about_nodes else self.nodes_to_tell()
+        for node in nodes:
             if self.is_about_nodes and self.chance.random() < 0.2:
                 return self.kill_node_drain(node, reason)
             if not (
@@ -163,7 +189,7 @@ class History:
         chance = self.chance
         reason = chance.choice(["corrupt disk", "corrupt disk", "anna's test", ""])
         if self.is_about_nodes:
-            node = chance.choice(self.site.nodes)
+            node = chance.choice(self.nodes_up)
             chance.choice([self.drain_node, self.undrain_node])(node, reason)
             return
         target = chance.choice([self.job_target, Target(self.job_target.address), self.random_target()])
@@ -202,6 +228,10 @@ class History:
                 raise Violation(f"the exit status does not tell that the server has {left}")
             if had_drain and any(row["action"] != "drain" and row["reason"] for row in deleted_by(done)):
                 raise Violation("it has ended another override than a drain")
+        if command == "enable" and (not reason and promises.stays_disabled(target)) != (
+            done.returncode == STILL_DRAINED
+        ):
+            raise Violation(f"the exit status does not tell that the server has {promises.all}")
         self.check_clients(told=node)
         if done.returncode == STILL_DRAINED and self.chance.random() < 0.5:
             for line in printed_commands(done):
@@ -209,8 +239,10 @@ class History:
             left = [
                 each for service in target.services for each in promises.keeping_out(service, target.address)
             ]
-            if any(each.action == "drain" for each in left):
+            if command == "undrain" and any(each.action == "drain" for each in left):
                 raise Violation("the printed commands have left a drain")
+            if command == "enable" and promises.stays_disabled(target):
+                raise Violation("the printed commands have left a disable")
             self.check_clients(told=node)
         return not done.returncode
 
@@ -270,7 +302,9 @@ class History:
                 self.node_drains[node] -= {row["reason"] for row in deleted_by(self.run(node, line))}
             is_back = True
         if is_back:
-            self.site.wait_served({list(VIPS)[node]: node})
+            self.site.wait_served(
+                {name: node for name, master in self.site.masters.items() if master == node}
+            )
             self.check_clients()
         return not done.returncode
 

@@ -362,6 +362,32 @@ async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask) 
     assert f"this replaces: {A}: drained, by " in (await ask("weight", A, "3"))[1]
 
 
+@pytest.mark.parametrize(
+    ("script", "status"),
+    [
+        ("disable S --reason disk; disable S; enable S", 5),
+        ("disable S --reason disk; disable S --reason fan; disable S; enable S", 5),
+        ("disable S --reason disk; disable S --service 10.0.0.1:80; enable S --service 10.0.0.1:80", 5),
+        ("disable S --reason disk; enable S --service 10.0.0.1:80", 5),
+        ("disable S:80 --reason disk; disable S; enable S", 5),
+        ("disable S --reason disk; disable S --reason job; enable S --reason job", 0),
+        ("disable S --reason disk; enable S", 0),
+        ("drain S --reason job; disable S --reason cut; enable S", 0),
+    ],
+)
+async def test_a_plain_enable_fails_while_another_disable_is_in_force(script, status, rig, ask):
+    *before, last = (line.replace("S", A).split() for line in script.split(";"))
+    for words in before:
+        assert (await ask(*words))[0] == 0
+    result, said = await ask(*last)
+    commands = [line.split()[1:-2] for line in said.splitlines() if line.startswith("  keepalive-ctl ")]
+    assert (result, bool(commands)) == (status, bool(status)), said
+    if status:
+        assert "no longer disabled" not in said
+        assert [(await ask(*words))[0] for words in commands] == [0] * len(commands)
+        assert (await ask("overrides"))[1] == "no overrides\n"
+
+
 @pytest.mark.parametrize("kind", ["größe", "a b&c", "\udcff"])
 async def test_any_kind_of_event_can_be_followed(kind, monkeypatch):
     client = Client("absent")

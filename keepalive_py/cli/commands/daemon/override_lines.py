@@ -53,9 +53,10 @@ def result_lines(reply: Row) -> Iterator[str]:
 def deletion_lines(reply: Row) -> Iterator[str]:
     """Describe the reply to a deletion."""
     is_still_drained = bool(still_drained(reply))
+    remaining_actions = {other["action"] for other in (*still_drained(reply), *still_disabled(reply))}
     for override in reply["deleted"]:
-        if is_still_drained and override["action"] == "drain":
-            yield f"{override_target(override)}: the drain {override_author(override)} has ended"
+        if (action := override["action"]) in remaining_actions:
+            yield f"{override_target(override)}: the {action} {override_author(override)} has ended"
         else:
             yield f"{override_target(override)}: no longer {override_action(override)}"
     yield from prevailing_lines(reply)
@@ -118,6 +119,12 @@ def still_drained(reply: Mapping[str, Any]) -> list[Row]:
     """Return the drains that keep the target of a deletion out. An older daemon names only those it kept."""
     drains = reply.get("still_drained", reply.get("kept", ()))
     return [drain for drain in drains if drain["action"] == "drain"]
+
+
+def still_disabled(reply: Mapping[str, Any]) -> list[Row]:
+    """Return the disables that a deletion has left in force. An older daemon names only those it kept."""
+    disables = reply.get("still_disabled", reply.get("kept", ()))
+    return [disable for disable in disables if disable["action"] == "disable"]
 
 
 def named_socket(arguments: Mapping[str, Any]) -> str:

@@ -14,7 +14,7 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, Final
 
 from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
@@ -30,13 +30,15 @@ from keepalive_py.cli.commands.daemon.override_lines import (
     named_socket,
     reach_lines,
     result_lines,
+    still_disabled,
     still_drained,
 )
 from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, table
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES
 from keepalive_py.errors import KeepaliveError
 
-# Another drain keeps the target of `undrain` out. Scripts must not retry, which could end that drain.
+# Another drain keeps the target of `undrain` out, or another disable that of `enable`. Scripts must not
+# retry, which could end that override.
 EXIT_STILL_DRAINED: Final = 5
 DEFAULT_LOCK_TIMEOUT: Final = 1800.0  # seconds
 HEADS: Final = ("Target", "Override", "By", "Ends in", "Servers", "Active", "Inactive", "Reason")
@@ -158,6 +160,11 @@ def enable_arguments(parser: argparse.ArgumentParser) -> None:
     server_arguments(parser)
     reason_argument(parser)
     examples(parser, "keepalive-ctl enable 10.0.0.5:443 --service 192.0.2.10:443 --reason broken")
+    parser.epilog = (
+        f"{parser.epilog}\n\n"
+        f"exit status {EXIT_STILL_DRAINED}, only without --reason: another disable keeps the server out.\n"
+        "Do not retry, which could end that disable."
+    )
 
 
 def list_arguments(parser: argparse.ArgumentParser) -> None:
@@ -242,39 +249,50 @@ def undrain(client: Client, args: argparse.Namespace) -> int:
     try:
         reply = client.delete("/v1/overrides", **target_of(args), reason=args.reason)
     except RequestRejected as error:
-        if not must_return or not still_drained(error.details):
-            raise
-        print(f"keepalive-ctl: {error.details['message']}", file=sys.stderr)
-        return report_still_drained(error.details, args)
+        return report_rejection(error, still_drained(error.details) if must_return else [], args)
     show_deletion(reply, args)
-    return report_still_drained(reply, args) if must_return and still_drained(reply) else 0
-
-
-def report_still_drained(reply: Mapping[str, Any], args: argparse.Namespace) -> int:
-    commands = ending_commands(still_drained(reply), named_socket(vars(args)))
-    target = args.server or args.vip or "the node"
-    sys.stdout.flush()  # so that a log with both streams has them in order
-    print(
-        f"keepalive-ctl: {target} is still drained by another drain. If its work is over, run:",
-        file=sys.stderr,
-    )
-    for line in limited(commands):
-        print(f"  {line}", file=sys.stderr)
-    return EXIT_STILL_DRAINED
+    return report_still_out(still_drained(reply) if must_return else [], args)
 
 
 def enable(client: Client, args: argparse.Namespace) -> int:
-    """End an override of a server. If it has several, end the one that disables it."""
-    query = {**target_of(args), "reason": args.reason}
+    """End an override of a server, preferably a disable. Without a reason, fail if it stays disabled."""
     try:
-        reply = client.delete("/v1/overrides", **query, prefer="disable")
+        reply = delete_disable(client, {**target_of(args), "reason": args.reason})
+    except RequestRejected as error:
+        return report_rejection(error, [] if args.reason else still_disabled(error.details), args)
+    show_deletion(reply, args)
+    return report_still_out([] if args.reason else still_disabled(reply), args)
+
+
+def delete_disable(client: Client, query: Row) -> Row:
+    try:
+        return dict(client.delete("/v1/overrides", **query, prefer="disable"))
     except RequestRejected as error:
         if error.code != "unknown-parameter":
             raise
         # An older daemon does not know `prefer`. It has only one override for each target, so it needs none.
-        reply = client.delete("/v1/overrides", **query)
-    show_deletion(reply, args)
-    return 0
+        return dict(client.delete("/v1/overrides", **query))
+
+
+def report_rejection(error: RequestRejected, remaining: list[Row], args: argparse.Namespace) -> int:
+    """Report a deletion that has found nothing while overrides keep the target out. Raise any other error."""
+    if not remaining:
+        raise error
+    print(f"keepalive-ctl: {error.details['message']}", file=sys.stderr)
+    return report_still_out(remaining, args)
+
+
+def report_still_out(remaining: list[Row], args: argparse.Namespace) -> int:
+    """Print the commands that end the `remaining` drains or disables, and return the exit status."""
+    if not remaining:
+        return 0
+    target = args.server or args.vip or "the node"
+    state = "drained by another drain" if remaining[0]["action"] == "drain" else "disabled by another disable"
+    sys.stdout.flush()  # so that a log with both streams has them in order
+    print(f"keepalive-ctl: {target} is still {state}. If its work is over, run:", file=sys.stderr)
+    for line in limited(ending_commands(remaining, named_socket(vars(args)))):
+        print(f"  {line}", file=sys.stderr)
+    return EXIT_STILL_DRAINED
 
 
 def show_deletion(reply: Row, args: argparse.Namespace) -> None:
