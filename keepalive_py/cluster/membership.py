@@ -29,6 +29,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
 from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
@@ -377,6 +378,22 @@ class Membership:
 
     async def preview(self, number: int) -> dict[str, Any]:
         return await self._configuration.preview_text(self.block.config_file, await self.content(number))
+
+    async def preview_rollout(self, number: int | None) -> dict[str, Any]:
+        """Compare with the version that all nodes should run, because this node may run another text."""
+        newest = self._rollout.newest
+        wanted = turns.target(newest) if newest is not None and self.block.config_file else None
+        base = None
+        if wanted is not None:
+            base = await self._rollout.local.text(wanted.digest)
+            if base is None:
+                base = await _with_api_errors(self._versions.content(wanted.number))
+        content = await self.content(number) if number else None
+        preview = await self._configuration.preview_text(self.block.config_file, content, base)
+        if wanted is not None and not preview["has_base"]:
+            warning = f"this node cannot load version {wanted.number}, so it compares with what it runs"
+            preview["warnings"] = [warning, *preview["warnings"]]
+        return preview
 
     async def forget_node(self, name: str) -> None:
         """Forget a node that has left the cluster for good, and release its maintenance lock."""

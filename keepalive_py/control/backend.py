@@ -103,6 +103,9 @@ class ClusterVersions(Protocol):
     async def preview(self, number: int) -> Json:
         """Return the changes that a version would make on this node."""
 
+    async def preview_rollout(self, number: int | None) -> Json:
+        """Return what a version, or the file of this node, changes in the version that all should run."""
+
     async def undo(self, reason: str, by: str) -> Mapping[str, Any]:
         """Stop the rollout or revert the last one, and return the version that does it."""
 
@@ -136,6 +139,9 @@ class Configurations(Protocol):
     def status(self) -> Json:
         """Return the running configuration, and a reload that was refused or waits for confirmation."""
 
+    def status_of_trial(self, trial_id: str) -> Json:
+        """Return `status` as it was at the end of this trial, or as it is while the trial has not ended."""
+
     async def history(self) -> list[Json]:
         """Return the saved generations, the newest first."""
 
@@ -147,8 +153,12 @@ class Configurations(Protocol):
         installed yet, and is to be treated as if it were (`daemon.reload.candidate`).
         """
 
-    async def preview_text(self, path: str, content: bytes) -> Json:
-        """Return what `preview` would return if the file at `path` had this content."""
+    async def preview_text(self, path: str, content: bytes | None, base: bytes | None = None) -> Json:
+        """Return what `preview` would return if the file at `path` had this content, or with None its own.
+
+        With `base`, the changes are those from that content of the file, and not from what runs. `has_base`
+        in the result is false if there is none, or if it cannot be loaded.
+        """
 
     def submit(self, request: ReloadRequest) -> Reload:
         """Have a request served after the earlier ones."""
@@ -170,6 +180,7 @@ class Configurations(Protocol):
     ) -> Json:
         """Reload, and roll back if clients are worse off within `seconds`. The result is that of `apply`.
 
+        It waits for an earlier trial, and shares its verdict if that has tried the same files.
         `accept` tolerates the effects for which the same edit has failed a trial before.
         """
 

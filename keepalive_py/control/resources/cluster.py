@@ -21,6 +21,13 @@ VERSION: Final = Field(
     most=10**MAX_DIGITS,
     doc="Publish this older version again, not the file of this node.",
 )
+PREVIEWED: Final = Field(
+    name="version",
+    type="integer",
+    least=1,
+    most=10**MAX_DIGITS,
+    doc="Preview this older version, not the file of this node.",
+)
 REASON: Final = Field(
     name="reason", default="", doc="Shown with the version.", example="a service for the shop"
 )
@@ -64,6 +71,10 @@ async def content(call: Call) -> Response:
 async def preview(call: Call) -> Response:
     number = version_number(call)
     return await call.host.cluster_versions().preview(number)
+
+
+async def preview_rollout(call: Call) -> Response:
+    return await call.host.cluster_versions().preview_rollout(call.query["version"])
 
 
 async def undo(call: Call) -> Response:
@@ -143,6 +154,19 @@ CLUSTER: Final = (
         scope=Scope.NODE,
         handler=preview,
         errors=(404, 503),
+    ),
+    Resource(
+        method="GET",
+        path="/v1/cluster/preview",
+        summary="Return the changes that publishing the file of this node would make in the cluster.",
+        answer="As /v1/config/preview, but compared with the version that all nodes should run. If there is "
+        "none, or this node cannot load it, `has_base` is false, and it compares with what this node runs.",
+        role=Role.OPERATOR,
+        scope=Scope.NODE,
+        query=(PREVIEWED,),
+        handler=preview_rollout,
+        errors=(404, 503),
+        fresh=True,
     ),
     Resource(
         method="POST",

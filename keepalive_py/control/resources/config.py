@@ -62,6 +62,12 @@ KEEP_HOLDS: Final = Field(
     type="boolean",
     default=False,
 )
+TRIAL_ID: Final = Field(
+    name="trial",
+    doc="The `id` of a trial. Once that has ended, return the status of that moment, with `finished`. The "
+    "daemon remembers the last 64 trials.",
+    default="",
+)
 CANDIDATE: Final = Field(
     name="candidate",
     doc="Preview the reload as if a new file were already installed. `config validate` writes "
@@ -72,7 +78,9 @@ CANDIDATE: Final = Field(
 
 
 async def status(call: Call) -> Response:
-    return call.host.config_state().status()
+    configurations = call.host.config_state()
+    trial_id = call.query["trial"]
+    return configurations.status_of_trial(trial_id) if trial_id else configurations.status()
 
 
 async def history(call: Call) -> Response:
@@ -124,6 +132,7 @@ CONFIG: Final = (
         answer="Digest, generation and files, the last refusal, holds, a pending reload, the last changes.",
         role=Role.READER,
         scope=Scope.NODE,
+        query=(TRIAL_ID,),
         handler=status,
     ),
     Resource(

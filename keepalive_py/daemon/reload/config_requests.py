@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import secrets
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -29,10 +31,12 @@ from keepalive_py.system.late_imports import ProgramReplaced
 __all__ = ["ConfigRequests"]
 
 RELOAD_TIMEOUT: Final = 25.0  # seconds
+MAX_TRIALS: Final = 64  # that wait or are remembered
 STOPPING: Final = "the daemon is stopping, and the reload has ended without a result"
 
 Json = dict[str, Any]
-FindRemoved = Callable[[Config], Awaitable[list[Json]]]  # the running services that a configuration lacks
+# Returns the services that the first configuration lacks, of the second or else of the running one.
+FindRemoved = Callable[[Config, Config | None], Awaitable[list[Json]]]
 T = TypeVar("T")
 
 
@@ -60,7 +64,9 @@ class ConfigRequests:
         self._reloader = reloader
         self._life_cycle = life_cycle
         self._find_removed = find_removed
-        self._trial: Reload | None = None  # the last one that the API has asked for
+        # The last trials that the API has asked for, by their id, and the status at the end of each.
+        self._trials: dict[str, Reload] = {}
+        self._final_statuses: dict[str, Json] = {}
 
     @property
     def applied_at(self) -> float:
@@ -88,7 +94,7 @@ class ConfigRequests:
             **self._running_fields(),
             "origin": running.origin,
             "reloading": reloader.is_reloading or life_cycle.is_busy,
-            "trial": self._last_trial(),
+            "trial": self._describe_trial(next(reversed(self._trials), "")),
             "verified": reloader.verified,  # whether the table was as desired after the last reload
             "refused": None if rejected is None else rejected.as_json(),
             "pending_confirmation": None if pending is None else pending_json(pending),
@@ -151,21 +157,32 @@ class ConfigRequests:
         """
         return await self._preview(lambda: self._load(candidate))
 
-    async def preview_text(self, path: str, content: bytes) -> Json:
-        reloader = self._reloader
-        candidate = Candidate(path, content)
-        return await self._preview(lambda: self._as_at_reload(load(reloader.options, candidate=candidate)))
+    async def preview_text(self, path: str, content: bytes | None, base: bytes | None = None) -> Json:
+        def load_with(text: bytes | None) -> LoadedConfig:
+            if text is None:
+                return self._load("")
+            return self._as_at_reload(load(self._reloader.options, candidate=Candidate(path, text)))
 
-    async def _preview(self, read: Callable[[], LoadedConfig]) -> Json:
+        old = None
+        if base is not None:
+            with contextlib.suppress(ProgramReplaced, disk.DiskStalled), loading_config():
+                old = await disk.run_reader(lambda: load_with(base))
+        if old is not None and old.config is None:
+            old = None
+        return {**await self._preview(lambda: load_with(content), old), "has_base": old is not None}
+
+    async def _preview(self, read: Callable[[], LoadedConfig], old: LoadedConfig | None = None) -> Json:
+        """Compare with `old`, or else with the running configuration. A refusal is always this node's."""
         running, loaded, validation = await self._validate(read)
         # An edit on trial has a hold in case of a crash, which must not be shown as a failed trial.
         is_on_trial = self._life_cycle.state is State.ON_TRIAL
         if not is_on_trial:
             validation = self._life_cycle.with_held_edits(validation, loaded)
         with loading_config():  # keeps the event loop responsive while the thread computes
-            preview = await asyncio.to_thread(describe, running, loaded, validation)
+            preview = await asyncio.to_thread(describe, old or running, loaded, validation)
         failures = [] if is_on_trial else [reason.text for reason in self._life_cycle.hold_reasons(loaded)]
-        removed = [] if loaded.config is None else await self._find_removed(loaded.config)
+        old_config = None if old is None else old.config
+        removed = [] if loaded.config is None else await self._find_removed(loaded.config, old_config)
         return {
             **preview,
             "failed_trials": failures,
@@ -222,9 +239,13 @@ class ConfigRequests:
         `accept` tolerates the harmful effects that earlier trials of this edit have shown. The other flags
         are those of `apply`.
         """
-        if self._trial is not None and not self._trial.outcome.done():
-            raise ApiError(409, "trial-running", "another reload is on trial", "wait for its result")
-        self._trial = self.submit(
+        if len(self._trials) >= MAX_TRIALS:
+            if not self._final_statuses:
+                raise ApiError(409, "trial-running", "too many reloads wait for a trial", "try again later")
+            oldest = next(iter(self._final_statuses))
+            del self._trials[oldest], self._final_statuses[oldest]
+        trial_id = secrets.token_hex(8)
+        reload = self._trials[trial_id] = self.submit(
             ReloadRequest(
                 is_confirmed=confirm,
                 trial_seconds=seconds,
@@ -232,16 +253,28 @@ class ConfigRequests:
                 ends_rollback=not keep_rollback,
             )
         )
-        return await self._status_after(self._trial)
+        reload.outcome.add_done_callback(
+            lambda _: self._final_statuses.setdefault(trial_id, self.status_of_trial(trial_id))
+        )
+        await self._wait_for(reload)
+        return self.status_of_trial(trial_id)
 
-    def _last_trial(self) -> Json | None:
-        if self._trial is None:
+    def status_of_trial(self, trial_id: str) -> Json:
+        """The next reload may begin at once, so a caller who polls needs the status of its own trial."""
+        if trial_id in self._final_statuses:
+            return self._final_statuses[trial_id]
+        trial = self._describe_trial(trial_id)
+        return {"finished": trial is None or trial["state"] != "running", **self.status(), "trial": trial}
+
+    def _describe_trial(self, trial_id: str) -> Json | None:
+        if trial_id not in self._trials:
             return None
-        outcome = self._trial.outcome
+        outcome = self._trials[trial_id].outcome
         if not outcome.done():
-            return {"state": "running", "failure": "", "unverified": [], "effects": []}
+            return {"id": trial_id, "state": "running", "failure": "", "unverified": [], "effects": []}
         result = TrialResult(failure=STOPPING) if outcome.cancelled() else outcome.result()
         return {
+            "id": trial_id,
             "state": "failed" if result.failure else "passed",
             "failure": result.failure,
             "unverified": list(result.unverified),
@@ -280,8 +313,11 @@ class ConfigRequests:
         return await self._reloader.offer_pools(pools)
 
     async def _status_after(self, reload: Reload) -> Json:
-        """Wait for the reload, at most RELOAD_TIMEOUT, and return the status."""
+        return {"finished": await self._wait_for(reload), **self.status()}
+
+    async def _wait_for(self, reload: Reload) -> bool:
+        """Wait for the reload, at most RELOAD_TIMEOUT, and return whether it has finished."""
         finished, _ = await asyncio.wait((reload.outcome,), timeout=RELOAD_TIMEOUT)
         if reload.outcome.cancelled():
             raise unavailable(STOPPING)
-        return {"finished": bool(finished), **self.status()}
+        return bool(finished)

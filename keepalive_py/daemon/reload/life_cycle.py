@@ -16,7 +16,8 @@ A hold keeps an edit from running, also at the next start (`holds`, `history`). 
 an operator has rolled back gets one too. It ends when each of its files has changed, or with a confirmation.
 
 A signal, `--watch`, the API and the cluster's rollout each submit a request. Requests are served one after
-the other, and a trial belongs to its request. So a rollback removes only the change that was tried.
+the other, and a trial belongs to its request. So a rollback removes only the change that was tried. A trial
+whose change an earlier one has applied meanwhile gets that one's verdict.
 
 In this module `files` is the configuration on the disk, and its `capture` has the texts that were read. If
 another configuration runs, its `instead_of` is `files`. A *generation* is a saved, numbered configuration. An
@@ -81,6 +82,11 @@ NOT_TRIED: Final = (
     f"{LOADED_BY_WATCH}; the change still runs, and was not tried: "
     "restore the files if it does harm, and start the daemon without --watch to use trials"
 )
+MAX_TRIAL_WAIT: Final = 600.0  # seconds; after that, nobody may be watching a trial that begins
+WAITED_TOO_LONG: Final = (
+    f"other reloads have been on trial for {MAX_TRIAL_WAIT:g} s, so this one has not begun: "
+    "the files keep your edit; repeat the reload later"
+)
 NO_CHANGE: Final = "the files were running before this trial, so it has tried no change"
 EARLIER_EDIT: Final = "--watch had applied an earlier edit, which this trial has not tried"
 KEEPS_HOLDS: Final = (
@@ -101,12 +107,19 @@ def _state_after_refusal(validation: Validation) -> State:
     return State.REFUSED
 
 
+def _is_local_trial(request: ReloadRequest) -> bool:
+    return request.trial_seconds is not None and request.shared is None
+
+
 class QueuedReload(Reload):
     """A request in the queue.
 
     `last_refusal` is the latest refusal at the time of the request, so its operator can have seen it.
     The future `outcome` gets the result. The future `stopped` gets a failure if `stop_trial` ends the trial.
     `has_waited` says that other requests were ahead in the queue.
+
+    `verdicts` are the results of the trials that have ended while the request has waited, by the digest of
+    their files. `digest` is that of the files when it arrived during a trial, or else "".
     """
 
     def __init__(
@@ -115,6 +128,8 @@ class QueuedReload(Reload):
         super().__init__(request)
         self.last_refusal = last_refusal
         self.has_waited = has_waited
+        self.verdicts: dict[str, TrialResult] = {}
+        self.digest = ""
 
 
 class LifeCycle:
@@ -259,12 +274,22 @@ class LifeCycle:
         """Queue a request. If an equal request waits at the end of the queue, return that one instead."""
         self._submitted.set()
         # The first request is being served and may have read the files already, so it is never shared.
-        if len(self._queue) > 1 and self._queue[-1].request == request:
+        # Nor is a waiting trial, which may get the verdict on the files as they were when it arrived.
+        if len(self._queue) > 1 and self._queue[-1].request == request and not _is_local_trial(request):
             return self._queue[-1]
         if self.state is State.ON_TRIAL and self._queue and not self._queue[0].stopped.done():
             log.info("The reload waits for the end of a trial")
-        self._queue.append(QueuedReload(request, self.rejected, has_waited=self.is_busy))
-        return self._queue[-1]
+        reload = QueuedReload(request, self.rejected, has_waited=self.is_busy)
+        self._queue.append(reload)
+        if reload.has_waited and _is_local_trial(request):
+            timer = asyncio.get_running_loop().call_later(MAX_TRIAL_WAIT, self._give_up, reload)
+            reload.outcome.add_done_callback(lambda _: timer.cancel())
+        return reload
+
+    def _give_up(self, reload: QueuedReload) -> None:
+        if reload in self._queue and reload is not self._queue[0]:
+            self._queue.remove(reload)
+            reload.outcome.set_result(TrialResult(failure=WAITED_TOO_LONG))
 
     async def wait_for_trial(self) -> None:
         if self.state is State.ON_TRIAL and self._queue:
@@ -331,6 +356,9 @@ class LifeCycle:
         request = reload.request
         async with self._reloader.changing():
             loaded, validation = await self._read_and_validate(reload)
+            if (verdict := self._shared_verdict(reload, loaded)) is not None:
+                log.info("The reload shares the verdict of the trial that has applied its change")
+                return verdict
             if validation.refusal:
                 # A `pending` reload only removes too much, so errors are not why it is refused.
                 log.log_diagnostics(() if validation.pending else loaded.errors)
@@ -347,7 +375,21 @@ class LifeCycle:
                     log.event(f"The trial has failed: {NOT_TRIED}", is_error=True)
                     return TrialResult(failure=NOT_TRIED)
                 return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
-        return await self._run_trial(reload, request.trial_seconds, loaded, validation)
+        result = await self._run_trial(reload, request.trial_seconds, loaded, validation)
+        for waiting in list(self._queue)[1:]:
+            waiting.verdicts[loaded.capture.digest] = result
+        return result
+
+    def _shared_verdict(self, reload: QueuedReload, files: LoadedConfig) -> TrialResult | None:
+        """Return the result of the trial that has applied this request's change while it has waited."""
+        # A confirmation may have a further effect, such as the end of a kept allow list.
+        if not _is_local_trial(reload.request) or reload.request.is_confirmed:
+            return None
+        if reload.digest in reload.verdicts:
+            return reload.verdicts[reload.digest]
+        verdict = reload.verdicts.get(files.capture.digest)
+        is_running = files.capture.digest == self._running.loaded.capture.digest
+        return verdict if verdict is not None and (verdict.failure or is_running) else None
 
     async def _has_watch_loaded(self, files: LoadedConfig) -> bool:
         """Return whether these files run already, because `--watch` has applied them without a trial."""
@@ -487,7 +529,7 @@ class LifeCycle:
     # ------------------------------------------------------------ trials
 
     async def _run_trial(
-        self, reload: Reload, seconds: float, files: LoadedConfig, validation: Validation
+        self, reload: QueuedReload, seconds: float, files: LoadedConfig, validation: Validation
     ) -> TrialResult:
         """Apply the files as a trial, watch them for `seconds`, and then accept them or roll back."""
         request = reload.request
@@ -498,6 +540,8 @@ class LifeCycle:
         # An effect is a harm that has failed a trial. `--accept` (`accepts_shown`) allows the earlier ones.
         earlier_effects = self._effects_of_earlier_trials(files, crash_hold.edit)
         allowed_effects = earlier_effects if request.accepts_shown else request.accepted
+        if request.accepts_shown and any(verdict.failure for verdict in reload.verdicts.values()):
+            allowed_effects = ()  # its operator has not seen the effects of that failure
         crash_hold = replace(crash_hold, effects=earlier_effects)
 
         await self._hold_store.add(crash_hold)  # before the change, so that a crash leaves the edit on hold
@@ -583,17 +627,20 @@ class LifeCycle:
 
     async def _handle_reloads_during_trial(self, reload: Reload, crash_hold: Hold) -> None:
         """When a reload arrives during a trial, do the parts of it that cannot wait: revoke tokens, and end
-        the trial if the edit has been reverted."""
+        the trial if the edit has been reverted. Also note which files it has asked for."""
         while True:
             await self._submitted.wait()
             self._submitted.clear()
             is_trial_alone = len(self._queue) == 1
             if is_trial_alone or reload.stopped.done():
                 continue
+            arrived = list(self._queue)[1:]
             with contextlib.suppress(ProgramReplaced, disk.DiskStalled):  # the waiting reload reports them
                 async with self._reloader.changing():
                     await self._reloader.reread_files()
                     files = await self._reloader.load(ReloadRequest())
+                for waiting in arrived:
+                    waiting.digest = waiting.digest or files.capture.digest
                 if self._is_reverted(crash_hold, files):
                     reload.stop_trial("an operator has reverted the edit")
 

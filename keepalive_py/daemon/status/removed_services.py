@@ -17,12 +17,16 @@ from keepalive_py.plan.table import ServiceKey
 __all__ = ["find_removed"]
 
 
-async def find_removed(balancer: LoadBalancer, new: Config) -> list[dict[str, Any]]:
-    """Return the running services that `new` lacks as JSON values, those with most connections first.
+async def find_removed(
+    balancer: LoadBalancer, new: Config, old: Config | None = None
+) -> list[dict[str, Any]]:
+    """Return the services that `new` lacks as JSON values, those with most connections on this node first.
+
+    They are the services of `old`, or else the running ones.
 
     A count of connections is None if it is unknown.
     """
-    names = await asyncio.to_thread(_names_of_removed, balancer.running.written, new)
+    names = await asyncio.to_thread(_names_of_removed, old or balancer.running.written, new)
     if not names:
         return []
     counters: Mapping[ServiceKey, ServiceCounters]

@@ -21,15 +21,16 @@ def ask(monkeypatch):
         for name, stream in (("stdin", io.StringIO(answers)), ("stdout", io.StringIO())):
             stream.isatty = lambda: is_terminal
             monkeypatch.setattr(sys, name, stream)
-        ask_before_removals(SimpleNamespace(get=lambda _: later or first), None, first)
+        ask_before_removals(SimpleNamespace(get=lambda _, **__: later or first), None, first)
         return sys.stdout.getvalue().count("[y/N]")
 
     return ask
 
 
-def test_only_a_terminal_is_asked_and_only_for_a_service_that_may_have_clients(ask):
+def test_only_a_terminal_is_asked_also_for_a_service_without_clients_on_this_node(ask):
     assert ask("", removing(shop=5), is_terminal=False) == 0
-    assert ask("", removing(shop=0)) == 0
+    assert ask("", removing()) == 0
+    assert ask("y\n", removing(shop=0)) == 1
     assert ask("y\n", removing(shop=5)) == ask("yes\n", removing(shop=None)) == 1
 
 

@@ -105,6 +105,9 @@ class OneConfiguration:
 
     status = summary
 
+    def status_of_trial(self, trial_id: str) -> dict[str, Any]:
+        return {}
+
     async def history(self) -> list[dict[str, Any]]:
         return []
 

@@ -339,13 +339,80 @@ async def test_a_reload_waits_for_a_trial_and_a_start_does_not_run_it(node, verd
     trial = await node.begin_trial()
     node.edit("shop", 3)
     reload = node.requests.submit(ReloadRequest(is_confirmed=True))  # which has not seen the verdict
-    with pytest.raises(ApiError, match="another reload is on trial"):
-        await node.requests.try_files(1, confirm=True)
     assert (node.running(), node.at_start()) == ([2, 1], [1, 1])
     node.verdicts.put_nowait(verdict)
     assert (await trial)["trial"]["failure"] == verdict.failure
     assert bool((await reload.result()).failure) == bool(verdict.failure)
     assert (node.running(), node.at_start()) == (end, end)
+
+
+async def queue_trial(node, seconds=1, **options):
+    """Ask for a trial while another runs, and return once the daemon has seen the files."""
+    queue = node.runtime.life_cycle._queue
+    length = len(queue)
+    task = asyncio.create_task(node.requests.try_files(seconds, confirm=False, **options))
+    await until(lambda: len(queue) > length and queue[-1].digest)
+    return task
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", [TrialResult(), FAILURE])
+async def test_a_trial_shares_the_verdict_of_the_one_that_has_applied_its_change(node, first):
+    node.edit("blog", 2)
+    trials = [await node.begin_trial(), await queue_trial(node)]
+    node.edit("blog", 3)  # by a third job, whose failure is not that of the second
+    trials.append(await queue_trial(node))
+    node.verdicts.put_nowait(first)
+    node.verdicts.put_nowait(TrialResult("another failure"))
+    results = [(await trial)["trial"] for trial in trials]
+    assert [each["failure"] for each in results] == [first.failure, first.failure, "another failure"]
+    assert (len(node.accepted), results[1]["unverified"]) == (2, [])
+    assert [node.requests.status_of_trial(each["id"])["trial"] for each in results] == results
+    assert node.running() == [1 if first.failure else 2, 1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("second", [TrialResult(), FAILURE])
+async def test_the_jobs_behind_a_trial_get_one_trial_together(node, second):
+    node.edit("blog", 2)
+    trials = [await node.begin_trial()]
+    for weight in (3, 4, 5):
+        node.edit("shop", weight)
+        trials.append(await queue_trial(node, seconds=weight))
+    node.verdicts.put_nowait(TrialResult())
+    node.verdicts.put_nowait(second)
+    assert [(await trial)["trial"]["failure"] for trial in trials] == ["", *[second.failure] * 3]
+    assert (len(node.accepted), node.running()) == (2, [2, 1 if second.failure else 5])
+
+
+@pytest.mark.slow
+async def test_a_waiting_trial_accepts_no_effect_that_was_shown_after_it_asked(node):
+    node.edit("blog", 2)
+    first = await node.begin_trial()
+    node.edit("shop", 3)
+    second = await queue_trial(node, accept=True)
+    for _ in range(2):
+        node.verdicts.put_nowait(FAILURE)
+    assert [(await trial)["trial"]["state"] for trial in (first, second)] == ["failed"] * 2
+    assert (set(node.accepted), node.running()) == ({()}, [1, 1])
+
+
+@pytest.mark.slow
+async def test_trials_wait_for_a_limited_time_and_in_a_limited_number(node, monkeypatch):
+    node.edit("blog", 2)
+    first = await node.begin_trial()
+    node.edit("shop", 3)
+    monkeypatch.setattr("keepalive_py.daemon.reload.life_cycle.MAX_TRIAL_WAIT", 0.01)
+    monkeypatch.setattr("keepalive_py.daemon.reload.config_requests.MAX_TRIALS", 2)
+    for _ in range(2):  # the second takes the place of the first
+        assert "has not begun" in (await node.requests.try_files(1, confirm=False))["trial"]["failure"]
+    monkeypatch.setattr("keepalive_py.daemon.reload.life_cycle.MAX_TRIAL_WAIT", 600)
+    waiting = await queue_trial(node)
+    with pytest.raises(ApiError, match="too many"):
+        await node.requests.try_files(1, confirm=False)
+    node.requests.stop_trials("enough")
+    assert [(await trial)["trial"]["failure"] for trial in (first, waiting)] == ["enough"] * 2
+    assert node.requests.status_of_trial("unknown")["trial"] is None
 
 
 @pytest.mark.slow

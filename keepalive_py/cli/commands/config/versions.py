@@ -68,16 +68,16 @@ def exit_status(config: Json) -> int:
     return EXIT_REFUSED if files_unapplied else 0
 
 
-def wait_finished(client: Client, config: Json) -> Json:
+def wait_finished(client: Client, config: Json, trial_id: str | None = None) -> Json:
     """Poll until a reload has ended, and return the last status.
 
     The daemon waits only a limited time before it answers a reload. If the reload takes longer, the reply has
-    `finished` set to false.
+    `finished` set to false. With `trial_id`, wait only for that trial, whatever follows it.
     """
     while not config.get("finished", True) and config.get("reloading"):
         time.sleep(POLL_INTERVAL)
-        config = client.get("/v1/config")
-        config["finished"] = not config["reloading"]
+        config = client.get("/v1/config", trial=trial_id)
+        config.setdefault("finished", not config["reloading"])
     return config
 
 

@@ -182,11 +182,12 @@ def node_notes(reply: Row) -> Iterator[str]:
         command = f"keepalive-ctl cluster forget {name}"
         yield f"{name} is missing: start it, or if it has left for good: `{command}`"
     for name, node in reply["nodes"].items():
-        if node.get("version_differs"):
+        # A node publishes only its worst problem, and an earlier release does not count this as one.
+        if node.get("version_differs") and (node.get("problem") or {}).get("kind") != "version_differs":
             number = node["version_running"]
             yield (
-                f"{name} runs another text than version {number}: publish it there with "
-                f"`cluster config put`, or replace it with `cluster config put --version {number}`"
+                f"{name} runs another text than version {number}: compare them there with "
+                f"`cluster config diff`; `cluster config put --version {number}` restores the version"
             )
         if node.get("problem"):
             problem = Problem.from_json(node["problem"])

@@ -59,9 +59,7 @@ def put_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--accept", action="store_true", help="accept the effects for which this text has failed its trial"
     )
-    parser.add_argument(
-        "--yes", action="store_true", help="do not ask before a service with clients is removed"
-    )
+    parser.add_argument("--yes", action="store_true", help="do not ask before a service is removed")
     parser.add_argument("--no-wait", action="store_true", help="return before the nodes have taken it")
     control_argument(parser)
     json_argument(parser)

@@ -106,7 +106,9 @@ def run(client: Client, args: argparse.Namespace) -> int:
         accept=args.accept or None,
         keep_rollback=keep_rollback or None,
     )
-    return report_result(wait_finished(client, reply), args)
+    # A daemon of an earlier release has only one trial at a time, and gives it no id.
+    trial_id = None if args.trial is None else (reply.get("trial") or {}).get("id")
+    return report_result(wait_finished(client, reply, trial_id), args)
 
 
 def report_result(config: dict[str, Any], args: argparse.Namespace) -> int:

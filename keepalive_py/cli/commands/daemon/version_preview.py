@@ -20,17 +20,16 @@ Json = dict[str, Any]
 
 
 def fetch_preview(client: Client, number: int | None) -> Json:
-    """Return the changes that the file of this node, or a version, would make here."""
-    if number is None:
-        return dict(client.get("/v1/config/preview"))
-    try:
-        return dict(client.get(f"/v1/cluster/versions/{number}/preview"))
-    except RequestRejected as error:
-        if error.status != HTTPStatus.NOT_FOUND:
-            raise
-        # Either the daemon is of an earlier release without previews, or the version does not exist. In the
-        # second case, publishing it will report the error.
-        return {}
+    """Return the changes that the file of this node, or a version, would make in the cluster."""
+    # A daemon of an earlier release can only compare with what it runs itself, or has no preview at all.
+    on_this_node = "/v1/config/preview" if number is None else f"/v1/cluster/versions/{number}/preview"
+    for path, query in (("/v1/cluster/preview", {"version": number}), (on_this_node, {})):
+        try:
+            return dict(client.get(path, **query))
+        except RequestRejected as error:
+            if error.status != HTTPStatus.NOT_FOUND:
+                raise
+    return {}  # if the version does not exist, publishing it will report that
 
 
 def preview_lines(preview: Json) -> Iterator[str]:
@@ -44,14 +43,15 @@ def preview_lines(preview: Json) -> Iterator[str]:
 
 
 def ask_before_removals(client: Client, number: int | None, preview: Json) -> bool:
-    """On a terminal, ask for confirmation if the preview removes a service that has clients.
+    """On a terminal, ask for confirmation if the preview removes a service.
 
+    The connections of this node tell nothing of the others, so a service without any is no exception.
     Return whether the preview was printed. Raises KeepaliveError unless the answer is yes.
     """
     if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout)):
         return False
     agreed: set[str] = set()
-    while _with_clients(preview) - agreed:
+    while {row["service"] for row in preview.get("removed_services", ())} - agreed:
         # This node would refuse its own file, so publishing will fail, and there is nothing to confirm.
         if not number and preview["refused"]:
             break
@@ -63,8 +63,3 @@ def ask_before_removals(client: Client, number: int | None, preview: Json) -> bo
         # The file may have changed while the user was reading. Ask again if it now removes further services.
         preview = fetch_preview(client, number)
     return bool(agreed)
-
-
-def _with_clients(preview: Json) -> set[str]:
-    """Return the removed services that have connections, or an unknown number of them."""
-    return {row["service"] for row in preview.get("removed_services", ()) if row["connections"] != 0}
