@@ -1,12 +1,14 @@
 """The CPU time of each kind of check, for keepalived, keepalive-py, HAProxy and the floor in C.
 
-    bench/check_costs.py [--alone] [--windows 7] [--runs 1] [KIND...]
+    bench/check_costs.py [--alone] [--engines] [--windows 7] [--runs 1] [KIND...]
 
 Each program makes 1,000 checks a second, or 100 with TLS or scripts, in a site of its own (see sites.py).
 They share one processor, so that a busy machine slows down all alike. With `--alone` they run one after the
 other, and each pays for waking the processor. A figure is the median of windows of 2 s, and with `--runs` the
 median of so many starts of all programs. KEEPALIVED in the environment names another keepalived. Exit status
 1: a ratio is above its limit.
+
+`--engines` compares keepalive-py with itself under `--probe-engine epoll`, to show what io_uring saves.
 """
 
 from __future__ import annotations
@@ -66,6 +68,16 @@ def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[s
         return costs
 
 
+def measure_runs(
+    programs: list[str], kind: str, windows: int, tools: Path, *, alone: bool, runs: int
+) -> list[dict[str, Cost]]:
+    results: list[dict[str, Cost]] = [{} for _ in range(runs)]
+    for costs in results:
+        for group in [[program] for program in programs] if alone else [programs]:
+            costs.update(measure(group, kind, windows, tools))
+    return results
+
+
 def ratio(results: list[dict[str, Cost]], program: str, other: str) -> float:
     return median(costs[program].times(costs[other]) for costs in results)
 
@@ -78,10 +90,7 @@ def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bo
     with workshop() as tools:
         for kind in kinds:
             programs = [each for each in PROGRAMS if each != "HAProxy" or KINDS[kind].backend is not None]
-            results: list[dict[str, Cost]] = [{} for _ in range(runs)]
-            for costs in results:
-                for group in [[program] for program in programs] if alone else [programs]:
-                    costs.update(measure(group, kind, windows, tools))
+            results = measure_runs(programs, kind, windows, tools, alone=alone, runs=runs)
             theirs = [median(costs["keepalived"].windows) for costs in results]
             ratios = {program: ratio(results, program, "keepalived") for program in programs}
             cells = [f"{ratios[program]:.2f}" if program in ratios else "–" for program in PROGRAMS[1:]]
@@ -101,12 +110,30 @@ def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bo
     return exceeded
 
 
+def compare_engines(kinds: list[str], windows: int, *, alone: bool, runs: int) -> None:
+    programs = ["epoll", "keepalive-py"]
+    print("| check | epoll | io_uring | saved |\n|---|--:|--:|--:|")
+    with workshop() as tools:
+        for kind in kinds:
+            results = measure_runs(programs, kind, windows, tools, alone=alone, runs=runs)
+            times = [median(median(costs[each].windows) for costs in results) for each in programs]
+            saved = 100 * (1 - ratio(results, "keepalive-py", "epoll"))
+            print(
+                f"| {KINDS[kind].title} | {times[0]:,.0f} µs | {times[1]:,.0f} µs | {saved:.0f} % |",
+                flush=True,
+            )
+
+
 if __name__ == "__main__":
     isolate()
     parser = argparse.ArgumentParser(description="Compare the CPU time of checks.")
     parser.add_argument("kinds", nargs="*", default=list(KINDS), metavar="KIND", help=", ".join(KINDS))
     parser.add_argument("--alone", action="store_true")
+    parser.add_argument("--engines", action="store_true")
     parser.add_argument("--windows", type=int, default=7)
     parser.add_argument("--runs", type=int, default=1)
     given = parser.parse_args()
-    sys.exit(int(compare(given.kinds, given.windows, alone=given.alone, runs=given.runs)))
+    if given.engines:
+        compare_engines(given.kinds, given.windows, alone=given.alone, runs=given.runs)
+    else:
+        sys.exit(int(compare(given.kinds, given.windows, alone=given.alone, runs=given.runs)))

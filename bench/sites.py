@@ -103,7 +103,8 @@ def wait_until(condition: Callable[[], object], what: str) -> None:
 
 
 class Site:
-    """`program` is keepalived, keepalive-py, HAProxy or floor. `stack` ends all that is started."""
+    """`program` is keepalived, keepalive-py, HAProxy, floor, or epoll for keepalive-py without io_uring.
+    `stack` ends all that is started."""
 
     def __init__(self, program: str, tools: Path, stack: ExitStack) -> None:
         self.program, self._tools, self._stack = program, tools, stack
@@ -173,6 +174,7 @@ class Site:
         command = {
             "keepalived": ["env", f"LD_PRELOAD={self._tools}/ipvs_standin.so", KEEPALIVED, *words],
             "keepalive-py": [*ours, *words],
+            "epoll": [*ours, "--probe-engine", "epoll", *words],
             "HAProxy": ["haproxy", "-db", "-f", file],
             "floor": [self._tools / "floor", kind, count, interval, FIRST_PORT + KINDS[kind].port, tally],
         }[self.program]
