@@ -6,9 +6,10 @@
 - `filters`: the socket filter, which drops packets of other hosts in the kernel.
 - `runner`: one session with its socket and timer.
 - `speaker`: all sessions of a configuration on an asyncio loop.
-- `thread`: a speaker in a thread of its own, because neighbors end a session after 50 ms without packets.
+- `process`: a speaker in a process of its own, because neighbors end a session after 50 ms without packets.
+- `supervisor`, `messages`: the main process's side of that process.
 - `component`: the checks that depend on sessions.
-- `stand_in`, `handover`: a process that runs the sessions during an upgrade in place.
+- `handover`, `stand_in`: the sessions' way to the next program in an upgrade in place.
 
 A session that a new configuration keeps goes on; changed intervals are negotiated by a Poll Sequence.
 
@@ -29,6 +30,5 @@ Standards: RFC 5880, RFC 5881 (single hop), RFC 5883 (multihop), RFC 5082 (GTSM)
 from __future__ import annotations
 
 from keepalive_py.bfd.speaker import Speaker
-from keepalive_py.bfd.thread import SpeakerThread
 
-__all__ = ["Speaker", "SpeakerThread"]
+__all__ = ["Speaker"]

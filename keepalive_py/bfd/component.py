@@ -1,44 +1,32 @@
 """Update BFD_CHECKs from the state of BFD sessions.
 
-A `SpeakerThread` runs one session for each `bfd_instance` that a check or VRRP uses. It reports each state as
-a `Verdict`, which is `Unknown` if the session cannot run. A session has a *conflict*, and is not started, if
-its socket would take the BFD packets of the routing daemon.
-
-During an upgrade in place, a *helper* process keeps the sessions up:
-
-    old daemon   `prepare_upgrade`   starts the helper
-    old daemon   `close`             gives the sessions and their sockets to the helper
-    new daemon   `configure`         finds the helper through `succession`, and takes the sessions back
+The BFD process runs one session for each `bfd_instance` that a check or VRRP uses. Its `Supervisor` reports
+each state as a `Verdict`, which is `Unknown` if the session cannot run. A session has a *conflict*, and is
+not started, if its socket would take the BFD packets of the routing daemon.
 """
 
 from __future__ import annotations
 
-import asyncio
-import socket
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any
 
-from keepalive_py.bfd import SpeakerThread
 from keepalive_py.bfd.conflicts import conflicts
 from keepalive_py.bfd.speaker import Report
+from keepalive_py.bfd.supervisor import INTERRUPTED, Supervisor
 from keepalive_py.checkers.bfd import BfdCheck
 from keepalive_py.component import Component
+from keepalive_py.config import reasons
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.config.model import Config
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.problem import Problem
-from keepalive_py.system import succession
+from keepalive_py.system import late_imports, succession
 from keepalive_py.system.conditions import Condition
-from keepalive_py.system.subprocesses import Process, start_python
-from keepalive_py.system.succession import Predecessor
-
-HELPER_MODULE: Final = "keepalive_py.bfd.stand_in"
-START_TIMEOUT: Final = 60.0  # s, of the helper
 
 OnVerdict = Callable[[CheckerState, Verdict], None]
-OpenSpeaker = Callable[[Report, asyncio.AbstractEventLoop], SpeakerThread]
+OpenSpeaker = Callable[[Report], Supervisor]
 
 
 class BfdChecks(Component):
@@ -51,12 +39,11 @@ class BfdChecks(Component):
 
     def __init__(
         self,
-        loop: asyncio.AbstractEventLoop,
         checkers: Callable[[], Iterable[CheckerState]],
         on_verdict: OnVerdict,
-        open_speaker: OpenSpeaker = SpeakerThread,
+        open_speaker: OpenSpeaker = Supervisor,
     ) -> None:
-        self.speaker = open_speaker(self._on_session_change, loop)
+        self.speaker = open_speaker(self._on_session_change)
         self._checkers = checkers
         self._on_verdict = on_verdict
         self._checks: dict[str, list[CheckerState]] = {}
@@ -65,9 +52,7 @@ class BfdChecks(Component):
         self._conflicts: dict[str, str] = {}  # the reason, by session
         self._instances: Mapping[str, BfdInstance] = {}
         self._condition = Condition()  # holds a problem for each session that cannot run
-        # The helper's pid, and our socket to it (`end`). To the next daemon, the helper is the predecessor.
-        self._helper: Predecessor | None = None
-        self._helper_process: Process | None = None  # kept, since Popen warns if it is freed while it runs
+        self._is_upgrading = False
 
     async def configure(self, config: Config) -> None:
         """Run the sessions that checks and VRRP depend on.
@@ -85,11 +70,7 @@ class BfdChecks(Component):
         self._update_conflicts(config, used)
         used -= self._conflicts.keys()
         self._has_sessions = any(name in instances for name in used)
-        # After an upgrade, take over the sessions that the helper has kept up.
-        helper = succession.find("BFD")
-        if helper is not None:
-            self.speaker.resume(helper)
-        self.speaker.apply({name: instances[name] for name in used if name in instances})
+        await self.speaker.apply({name: instances[name] for name in used if name in instances})
         for name, why in self._conflicts.items():
             self._on_session_change(name, Unknown(Reason.LOCAL_ADDRESS, f"not started: {why}"))
         for name in checks:
@@ -116,7 +97,7 @@ class BfdChecks(Component):
         self.on_session(name, verdict)
 
     def status(self) -> dict[str, Any]:
-        return {"dropped_packets": self.speaker.dropped_packets()}
+        return {"dropped_packets": dict(self.speaker.dropped_packets)}
 
     def _problem_of(self, name: str, verdict: Unknown) -> Problem:
         what = "the session does not run"
@@ -124,36 +105,21 @@ class BfdChecks(Component):
         if name in self._conflicts:
             remedy = "give it a source_ip that BGP does not use, or set `bfd off` for the peer"
             return Problem("bfd_conflict", what, where, self._conflicts[name], remedy)
+        if verdict == INTERRUPTED:
+            return Problem("bfd_off", what, where, verdict.detail, "none; the daemon has started another")
         evidence = f"from {self._instances[name].source or 'any address'}: {verdict.detail}"
         return Problem("bfd_off", what, where, evidence, "give this node the address, and free the port")
 
-    async def prepare_upgrade(self) -> str:
-        """Start the process that runs the sessions between the old and the new daemon. Return why that
-        failed, or ""."""
-        self._dismiss_helper()
-        if not self._has_sessions:
-            return ""
-        why = succession.find_blocker()
-        if why:
-            return why
-        try:
-            ours, theirs = socket.socketpair()
-            with theirs:
-                self._helper_process = start_python(HELPER_MODULE, theirs.fileno())
-            self._helper = Predecessor(self._helper_process.pid, ours)
-            first_request = await asyncio.wait_for(succession.next_request(ours), START_TIMEOUT)
-            if first_request:  # the helper runs, and asks for the sessions
-                return ""
-            why = "it has ended"
-        except OSError as error:
-            why = error.strerror or "timeout"
-        self._dismiss_helper()
-        return f"cannot start the process that continues the BFD sessions: {why}"
+    async def review_reload(self, config: Config) -> list[reasons.Reason]:
+        """Refuse a reload that would start the process after another version of the program was installed."""
+        if self._has_sessions or not _uses_sessions(config):
+            return []
+        return reasons.reasons_of(reasons.ReasonKind.NEEDS_RESTART, late_imports.find_blocker())
 
-    def _dismiss_helper(self) -> None:
-        if self._helper is not None:
-            self._helper.dismiss(cleans_up=False)
-            self._helper = None
+    async def prepare_upgrade(self) -> str:
+        """Return why the next program could not continue the sessions, or ""."""
+        self._is_upgrading = True
+        return succession.find_blocker() if self._has_sessions else ""
 
     async def release(self, *, keep_table: bool) -> None:
         """Stop updating the checks, because the daemon is stopping. The sessions run until `close`."""
@@ -161,14 +127,18 @@ class BfdChecks(Component):
 
     async def close(self, *, keep_table: bool) -> None:
         self._checks = {}
-        if self._helper is not None and keep_table:
-            # An upgrade was prepared, and the kernel's table stays. So pass the sessions to the helper, and
-            # the helper to the next daemon.
-            self.speaker.close(self._helper.end)
-            self._helper.leave("BFD")
+        if self._is_upgrading and keep_table:
+            await self.speaker.leave_running()
         else:
-            self._dismiss_helper()
-            self.speaker.close()
+            await self.speaker.stop()
+
+
+def _uses_sessions(config: Config) -> bool:
+    if not config.bfd_instances:
+        return False
+    servers = (rs for vs in config.virtual_servers for rs in vs.real_servers)
+    has_check = any(isinstance(check, BfdCheck) for rs in servers for check in rs.checks)
+    return has_check or bool(tracked_sessions(config))
 
 
 def tracked_sessions(config: Config) -> set[str]:

@@ -1,7 +1,6 @@
 """Convert the settings and states of BFD sessions to and from JSON values. Pure.
 
-During an upgrade in place, they go from the old daemon to the process that continues the sessions, and from
-there to the new daemon.
+During an upgrade in place, they go from the process of the old program to that of the new one.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Run all BFD sessions of a configuration on an asyncio loop.
 
 `Speaker` owns the sockets and timers, hands each packet to its `Session`, and reports when a session goes up
-or down. It runs in the thread of `thread`, and during an upgrade in the process of `stand_in`.
+or down. It runs in the BFD process (`process`).
 
 - A `Session` is the state machine of RFC 5880, and only queues its packets. Its `SessionRunner` has the
   timer, the authentication, and the socket through which `send` sends them.
@@ -143,14 +143,9 @@ class Speaker:
                 self._report_change(runner, verdict)
         self._schedule_filters()
 
-    def close(self, *, is_continued: bool = False) -> None:
-        """Tell every neighbor that its session is administratively down, unless another process continues it.
-        Close all sockets."""
-        for name, runner in list(self.runners.items()):
-            # Without its socket, the session cannot send the AdminDown that `_remove` queues.
-            if is_continued:
-                runner.close()
-                runner.socket = None
+    def close(self) -> None:
+        """Tell every neighbor that its session is administratively down, and close all sockets."""
+        for name in list(self.runners):
             self._remove(name)
         self._close_unused_receivers()
         for timer in (self._retry_timer, self._filter_timer):

@@ -213,7 +213,7 @@ FLAGS: tuple[Flag, ...] = (
          store_text("checkers_pid_file"), difference="the main process runs the checks"),
     Flag("a", "address-monitoring", "", "log address changes", difference=NO_EFFECT),
     Flag("b", "bfd_pid", "FILE", "write the pid of the BFD process to FILE",
-         difference="no effect: BFD runs in the main process"),
+         difference="no effect: the BFD process has no pid file"),
     Flag("x", "snmp", "", "answer SNMP requests", store("snmp", True)),
     Flag("A", "snmp-agent-socket", "FILE", "connect to the SNMP master agent at FILE",
          store_text("snmp_socket")),

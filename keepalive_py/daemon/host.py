@@ -8,7 +8,6 @@ tests/unit/testing/test_closed.py fails.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
@@ -16,8 +15,8 @@ from typing import TYPE_CHECKING
 from keepalive_py.announcer.network_probe import host_answers
 from keepalive_py.announcer.routing import open_client
 from keepalive_py.announcer.routing.client import RoutingDaemonClient
-from keepalive_py.bfd import SpeakerThread
 from keepalive_py.bfd.speaker import Report
+from keepalive_py.bfd.supervisor import Supervisor
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.cluster.gateway import Gateway
@@ -117,8 +116,8 @@ class Host(BasicHost):
         """Return the component that loads the kernel modules of the `toa` block."""
         return ModuleManager(state, on_change)
 
-    def open_bfd(self, report: Report, loop: asyncio.AbstractEventLoop) -> SpeakerThread:
-        return SpeakerThread(report, loop)
+    def open_bfd(self, report: Report) -> Supervisor:
+        return Supervisor(report)
 
     def open_routing_daemon(self, daemon: RoutingDaemon) -> RoutingDaemonClient | None:
         return open_client(daemon)

@@ -338,8 +338,8 @@ class SimulatedHost(Host):
         is_own = daemon.place.startswith("/") and self._owns(daemon.place)
         return super().open_routing_daemon(daemon) if is_own else None
 
-    def open_bfd(self, report: Report, loop: asyncio.AbstractEventLoop) -> SimulatedBfd:
-        self.bfd = SimulatedBfd(report, loop, self.environment.programs.failed_sessions)
+    def open_bfd(self, report: Report) -> SimulatedBfd:
+        self.bfd = SimulatedBfd(report, self.environment.programs.failed_sessions)
         return self.bfd
 
     # VRRP.

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 
 from keepalive_py.bfd.speaker import Report
-from keepalive_py.bfd.thread import SpeakerThread
+from keepalive_py.bfd.supervisor import Supervisor
 from keepalive_py.checkers.bfd import bfd_verdict
 from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.cluster.gateway import EtcdError, Gateway, Json
@@ -42,36 +41,35 @@ class RecordedFifo(Fifo):
             super().write(line)
 
 
-class SimulatedBfd(SpeakerThread):
-    """BFD sessions without a thread or packets. Each is up at once, unless its name is in `failed`.
+class SimulatedBfd(Supervisor):
+    """BFD sessions without a process or packets. Each is up at once, unless its name is in `failed`.
 
-    `failed` is shared with the test, which changes it and then calls `update`. `home` is the daemon's event
-    loop, in which `report` gets the verdicts.
+    `failed` is shared with the test, which changes it and then calls `update`.
     """
 
-    def __init__(self, report: Report, home: asyncio.AbstractEventLoop, failed: Collection[str]) -> None:
-        super().__init__(report, home)
+    def __init__(self, report: Report, failed: Collection[str]) -> None:
+        super().__init__(report)
         self._failed = failed
-        self._verdicts: dict[str, Verdict | None] = {}
+        self._states: dict[str, Verdict | None] = {}
 
-    def apply(self, instances: Mapping[str, BfdInstance]) -> None:
-        self._verdicts = {name: self._verdicts.get(name) for name in instances}
-        self._home.call_soon(self.update)
+    async def apply(self, instances: Mapping[str, BfdInstance]) -> None:
+        self._states = {name: self._states.get(name) for name in instances}
+        asyncio.get_running_loop().call_soon(self.update)
 
     def update(self) -> None:
         """Report the sessions that have changed."""
-        for name, known in self._verdicts.items():
+        for name, known in self._states.items():
             is_up = name not in self._failed
             verdict = bfd_verdict(is_up, "" if is_up else "set to fail")
             if verdict != known:
-                self._verdicts[name] = verdict
+                self._states[name] = verdict
                 self._report(name, verdict)
 
     def verdict(self, name: str) -> Verdict | None:
-        return self._verdicts.get(name)
+        return self._states.get(name)
 
-    def close(self, successor: socket.socket | None = None) -> None:
-        self._verdicts = {}
+    async def stop(self) -> None:
+        self._states = {}
 
 
 class SimulatedModules(ModuleManager):

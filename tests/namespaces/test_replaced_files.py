@@ -111,9 +111,11 @@ def test_a_balancer_answers_dumps_and_reloads(chain, package, change):
     eventually(lambda: all(each["last"] for each in checks(daemon)), within=60, what=daemon.tail)
     assert ctl(daemon, "disable", "10.4.0.12", "--force").returncode == 0
 
-    daemon.config.write_text(POOLS + VRRP + service(4, 81))  # its process would have the other version
-    refused = ctl(daemon, "reload")
-    assert (refused.returncode, REMEDY in refused.stdout + refused.stderr) == (1, True)
+    with_bfd = UNUSED_BLOCKS + service(4, 81, each="BFD_CHECK {\nname b\n}\n")
+    for text in (VRRP + service(4, 81), with_bfd):  # their processes would have the other version
+        daemon.config.write_text(POOLS + text)
+        refused = ctl(daemon, "reload")
+        assert (refused.returncode, REMEDY in refused.stdout + refused.stderr) == (1, True)
     assert daemon.stop() == 0
 
 

@@ -189,6 +189,62 @@ def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     assert node.record()[2:4] == (("10.0.0.1/24 eth0",), ())
 
 
+def bfd_pid(node):
+    (pid,) = (
+        pid for pid in children(node.daemon.pid) if b".bfd." in Path(f"/proc/{pid}/cmdline").read_bytes()
+    )
+    return pid
+
+
+def start_with_bfd(pair):
+    """Return when the session is up, which the server of a BFD_CHECK with `alpha` shows."""
+    checked = re.sub(r"MISC_CHECK {.*?}", "BFD_CHECK {\n name peer\n}", SERVICE, flags=re.DOTALL)
+    configure(pair, FAST + "track_bfd {\n peer\n}", BFD + checked)
+    for node in (pair.a, pair.b):
+        node.daemon.start_and_wait()
+    wait(lambda: all(node.daemon.status()["servers"]["alive"] for node in (pair.a, pair.b)))
+    pair.wait("MASTER", "BACKUP")
+
+
+@pytest.mark.release
+def test_bfd_sessions_continue_from_and_to_a_release_that_has_them_in_its_main_process(pair, tmp_path):
+    release, installed = tmp_path / "release", tmp_path / "installed"
+    shutil.copytree(source_of("22a717c") / "keepalive_py", release / "keepalive_py")
+    (release / "keepalive_py/_version.py").write_text('version = __version__ = "0.9.0"\n')
+    installed.symlink_to(ROOT)
+    pair.a.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
+    start_with_bfd(pair)
+    before = changes(pair)
+    for source in (release, ROOT):
+        installed.unlink()
+        installed.symlink_to(source)
+        upgrade_in_place(pair.a)
+    assert pair.a.daemon.lines().count("Starting Keepalive_py v0.9.0") == 1
+    wait(lambda: len(list(children(pair.a.daemon.pid))) == 2)  # VRRP and BFD
+    assert changes(pair) == before
+    pair.a.daemon.stop()
+    pair.wait("STOP", "FAULT")
+
+
+def test_bfd_sessions_outlast_a_hung_main_process_and_their_own_and_end_with_a_dead_one(pair):
+    start_with_bfd(pair)
+    a = pair.a
+    before = changes(pair)[1]
+    a.daemon.send(signal.SIGSTOP)
+    time.sleep(1)  # three detection times
+    a.daemon.send(signal.SIGCONT)
+    assert changes(pair)[1] == before
+
+    os.kill(bfd_pid(a), signal.SIGKILL)
+    wait(lambda: len(changes(pair)[1]) > len(before))
+    pair.wait("MASTER", "BACKUP")
+    wait(lambda: "Problem bfd_off has ended: bfd_instance peer" in a.daemon.lines())
+    assert "process_failing" in [problem["kind"] for problem in a.daemon.status()["problems"]]
+
+    a.daemon.kill()
+    wait(lambda: pair.b.states() == {"V": "FAULT"})
+
+
 def test_a_hung_script_and_a_hung_or_killed_main_process(pair):
     start(pair, FAST + TRACK + "nopreempt", SCRIPT)
     a, b = pair.a, pair.b
@@ -279,12 +335,14 @@ def test_as_first_process_of_a_container_with_a_full_run_and_read_only_sysctls(p
 
 def test_an_upgrade_to_a_program_that_cannot_take_over_is_refused(pair, tmp_path):
     installed = shutil.copytree(ROOT / "keepalive_py", tmp_path / "installed/keepalive_py")
-    (installed / "bfd/stand_in.py").unlink()
     daemon = pair.a.daemon
     daemon.wrapper = ("env", f"PYTHONPATH={installed.parent}")
     configure(pair, FAST + "track_bfd {\n peer weight 1\n}", BFD)
     daemon.start_and_wait()
     pair.wait("MASTER", "")
+    shutil.rmtree(installed)
+    shutil.copytree(source_of("fefd33a") / "keepalive_py", installed)
+    (installed / "_version.py").write_text('version = __version__ = "0.1.0"\n')
     daemon.send(upgrade.SIGNAL)
-    wait(lambda: any("Upgrade refused" in line and "BFD sessions" in line for line in daemon.lines()))
+    wait(lambda: any("Upgrade refused" in line and "VRRP and BFD" in line for line in daemon.lines()))
     assert has_address(pair.a)

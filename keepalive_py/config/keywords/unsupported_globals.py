@@ -34,7 +34,7 @@ NO_LIMIT: Final = "the kernel would kill a busy daemon"
 SYSTEM_BUFFER: Final = "the buffer is large enough"
 # Why a keyword has no effect, by the start of its name. All other keywords set the size of a buffer.
 REASONS: Final = {
-    "bfd_": "BFD runs in the main process",
+    "bfd_": "the BFD process has a fixed name and real-time priority",
     "iproute_": "the files of iproute2 are read at their usual places",
     "nftables_": "the nftables table of VRRP has a fixed layout and priority",
     "process_monitor_": "processes are looked up in /proc",

@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 from keepalive_py.bfd.component import BfdChecks, OpenSpeaker
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.verdict import Verdict
 from keepalive_py.track_file.component import FileChecks
@@ -28,7 +29,7 @@ class EventChecks(Component):
     def __init__(self, on_verdict: Callable[[CheckerState, Verdict], None], open_bfd: OpenSpeaker) -> None:
         loop = asyncio.get_running_loop()
         self.files = FileChecks(loop, lambda: self._checkers, on_verdict)
-        self.bfd = BfdChecks(loop, lambda: self._checkers, on_verdict, open_bfd)
+        self.bfd = BfdChecks(lambda: self._checkers, on_verdict, open_bfd)
         self._checkers: Sequence[CheckerState] = ()
 
     async def prepare(self, config: Config) -> None:
@@ -46,6 +47,9 @@ class EventChecks(Component):
 
     def status(self) -> Mapping[str, Any]:
         return {"bfd_packets_dropped": self.bfd.status()["dropped_packets"]}
+
+    async def review_reload(self, config: Config) -> list[Reason]:
+        return await self.bfd.review_reload(config)
 
     async def prepare_upgrade(self) -> str:
         return await self.bfd.prepare_upgrade()

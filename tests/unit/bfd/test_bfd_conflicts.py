@@ -1,6 +1,5 @@
 """A session does not run where it would take the packets of the routing daemon."""
 
-import asyncio
 from unittest import mock
 
 import pytest
@@ -33,8 +32,8 @@ bgp_announcer {{\n routing_daemon {daemon}\n peer tor {{\n address 127.0.0.1\n {
 )
 async def test_the_routing_daemon_keeps_its_packets(instance, peer, daemon, runs):
     text = CONFIG.format(instance=instance, peer=peer, daemon=daemon)
-    component = BfdChecks(asyncio.get_running_loop(), tuple, print)
-    component.speaker = mock.Mock()
+    component = BfdChecks(tuple, print)
+    component.speaker = mock.Mock(apply=mock.AsyncMock())
     await component.configure(load("/a", Documents({"/a": text}), ReadOptions(), REGISTRY).config)
     assert list(component.speaker.apply.call_args.args[0]) == ["rs"] * runs
     assert [problem.kind for problem in registry.current().problems()] == ["bfd_conflict"] * (not runs)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import dataclasses
 import socket
 from collections.abc import Callable, Iterator
@@ -11,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from keepalive_py.bfd import Speaker, SpeakerThread, filters
+from keepalive_py.bfd import Speaker, filters
 from keepalive_py.bfd.receivers import BATCH
 from keepalive_py.bfd.runner import MAX_BACKLOG_TIME
 from keepalive_py.config.blocks.bfd_instance import Authentication, BfdInstance, BfdKey
@@ -512,38 +511,3 @@ def test_after_our_own_trouble_a_dead_neighbour_is_still_found(loop: HandDriven,
         loop.run(1.0)
     loop.run(20.0)
     assert end.reports[1:] == [NO_SESSION]
-
-
-# In a thread of its own.
-
-
-async def test_a_speaker_thread_reports_in_the_loop_it_was_given() -> None:
-    loop = asyncio.get_running_loop()
-    reports: asyncio.Queue[tuple[str, Verdict]] = asyncio.Queue()
-
-    def report(name: str, verdict: Verdict) -> None:
-        assert asyncio.get_running_loop() is loop
-        reports.put_nowait((name, verdict))
-
-    here, there = ip_address("127.0.7.5"), ip_address("127.0.7.6")
-    one, other = SpeakerThread(report, loop), SpeakerThread(report, loop)
-    intervals = {"min_tx": 0.5, "min_rx": 0.5}
-    one.apply({"one": BfdInstance(name="one", source=here, neighbor=there, **intervals)})
-    other.apply({"other": BfdInstance(name="other", source=there, neighbor=here, **intervals)})
-    try:
-        async with asyncio.timeout(20.0):
-            first = [await reports.get(), await reports.get()]
-            assert sorted(first) == [("one", UP), ("other", UP)]
-            assert one.verdict("one") == UP
-            other.close()
-            assert await reports.get() == ("one", TOLD)
-    finally:
-        one.close()
-        other.close()
-
-
-async def test_without_instances_there_is_no_thread() -> None:
-    idle = SpeakerThread(lambda _name, _verdict: None, asyncio.get_running_loop())
-    idle.apply({})
-    assert idle.verdict("any") is None
-    idle.close()

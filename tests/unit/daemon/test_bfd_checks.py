@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from ipaddress import ip_address
 
@@ -23,13 +22,13 @@ UP = Passed("")
 class Sessions:
     """Stands for the speaker: says what a test wants it to."""
 
-    def __init__(self, report: Report, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, report: Report) -> None:
         self.report = report
         self.instances: Mapping[str, BfdInstance] = {}
         self.known: dict[str, Verdict] = {}
         self.closed = False
 
-    def apply(self, instances: Mapping[str, BfdInstance]) -> None:
+    async def apply(self, instances: Mapping[str, BfdInstance]) -> None:
         self.instances = instances
 
     def verdict(self, name: str) -> Verdict | None:
@@ -39,7 +38,7 @@ class Sessions:
         self.known[name] = verdict
         self.report(name, verdict)
 
-    def close(self) -> None:
+    async def stop(self) -> None:
         self.closed = True
 
 
@@ -70,8 +69,8 @@ virtual_server 10.0.0.1 80 {{
 def spoken(monkeypatch: pytest.MonkeyPatch) -> list[Sessions]:
     made: list[Sessions] = []
 
-    def make(report: Report, loop: asyncio.AbstractEventLoop) -> Sessions:
-        made.append(Sessions(report, loop))
+    def make(report: Report) -> Sessions:
+        made.append(Sessions(report))
         return made[-1]
 
     monkeypatch.setattr(SimulatedHost, "open_bfd", staticmethod(make))

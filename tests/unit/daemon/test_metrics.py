@@ -41,7 +41,7 @@ async def measured(rig: Rig) -> Samples:
 
 async def test_dropped_bfd_packets_have_a_reason(start: Start) -> None:
     rig = await start(virtual_server(A))
-    rig.balancer.event_checks.bfd.speaker._speaker.discarded["wrong password"] = 3
+    rig.balancer.event_checks.bfd.speaker.dropped_packets["wrong password"] = 3
     assert (await measured(rig))[key("bfd_packets_dropped_total", reason="wrong password")] == 3
 
 

@@ -24,7 +24,7 @@ def test_two_that_read_at_once_leave_it_as_it_was() -> None:
 
 
 def test_who_needs_them_for_longer_keeps_them_over_a_reading() -> None:
-    """As the BFD speaker does."""
+    """As a thread that writes a large table does."""
     before = sys.getswitchinterval()
     with short_switch_interval():
         with loading_config():
