@@ -166,13 +166,21 @@ class Configurations(Protocol):
     def stop_trials(self, reason: str) -> None:
         """Have the running trial and the waiting ones fail at once."""
 
-    async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
+    async def apply(
+        self,
+        *,
+        confirm: bool,
+        keep_rollback: bool = False,
+        keep_holds: bool = False,
+        unattended: bool = False,
+    ) -> Json:
         """Reload, and return the new status and whether the reload has finished.
 
         - `confirm`: reload in spite of the reasons for which the last reload was refused.
         - `keep_rollback`: refuse files that an operator has rolled back.
         - `keep_holds`: refuse the files after an edit was undone, even if they have changed since. This is
           for programs, whose further edit would not correct the fault.
+        - `unattended`: tolerate what SIGHUP does, because the caller cannot answer a refusal.
         """
 
     async def try_files(

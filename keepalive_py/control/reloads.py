@@ -55,7 +55,7 @@ class SharedFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadRequest:
-    """What a reload is to do. Without arguments it is the reload of SIGHUP."""
+    """What a reload is to do. Without arguments it is the reload of `--watch`."""
 
     generation: int = 0  # unless 0, run the saved configuration with this number instead of the files
     shared: SharedFile | None = None
@@ -66,6 +66,8 @@ class ReloadRequest:
     trial_seconds: float | None = None  # None: a reload without a trial
     accepted: tuple[Effect, ...] = ()  # effects that do not fail the trial
     accepts_shown: bool = False  # also accept the effects for which these files failed a trial on this node
+    # The caller cannot answer a refusal: SIGHUP, or the unit's reload. It counts under the name keepalived.
+    is_unattended: bool = False
 
     @property
     def origin(self) -> VersionOrigin:

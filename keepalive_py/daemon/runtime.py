@@ -114,7 +114,8 @@ class DaemonRuntime:
         self.state = state_directory(options)
         self.history = ConfigHistory(self.state, options.config_history)
         self.stopping = asyncio.Event()
-        self.reload_requested = asyncio.Event()
+        self.reload_requested = asyncio.Event()  # by `--watch`
+        self.reload_signalled = asyncio.Event()  # in one of keepalived's ways
         self.upgrades = UpgradeRequests(self.stopping)
         self.assembly: Assembly | None = None  # None while the node only runs VRRP
         self.tasks: list[asyncio.Task[None]] = []
@@ -169,7 +170,9 @@ class DaemonRuntime:
             self.options, self.running, basic, self.ensure_assembly_for, self.history, self.host.load_config,
             self.credentials, self.systemd, self.paths.reload_flag,
         )  # fmt: skip
-        self.life_cycle = LifeCycle(self.reloader, self.reload_requested, self.create_trial)
+        self.life_cycle = LifeCycle(
+            self.reloader, self.reload_requested, self.create_trial, self.reload_signalled
+        )
         # Load which files are on hold, and why a saved configuration runs in their place, if one does.
         await self.life_cycle.recall()
         if not self.starts_vrrp_only():
@@ -210,7 +213,7 @@ class DaemonRuntime:
             process_settings=self.process_settings,
             node=node,
             vrrp=vrrp,
-            reload_time=ReloadTimeFile(self.reload_requested.set),
+            reload_time=ReloadTimeFile(self.reload_signalled.set),
             auto_priority=AutoPriority(host.set_priority),
             notifier=notifier,
             watch=ConfigWatch(self.reload_requested.set, enabled=self.options.watch),
@@ -334,7 +337,7 @@ class DaemonRuntime:
 
     def signal_handlers(self) -> dict[int, Callable[[], None]]:
         return {
-            signal.SIGHUP: self.reload_requested.set,
+            signal.SIGHUP: self.reload_signalled.set,
             signal.SIGTERM: self.stopping.set,
             signal.SIGINT: self.on_interrupt,
             signal.SIGUSR1: lambda: self.dump(lambda files: files.data()),

@@ -23,6 +23,7 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.notify.security import (
     NO_SCRIPT,
+    NO_USER_REMEDY,
     ScriptDecision,
     ScriptPolicy,
     ScriptStatus,
@@ -56,6 +57,7 @@ class ScriptChecker:
     policy: ScriptPolicy
     remarks: dict[str, None] = field(default_factory=dict)  # the log lines, as an ordered set
     disabled: dict[str, None] = field(default_factory=dict)  # the log lines about removed checks
+    disabled_trackers: dict[str, str] = field(default_factory=dict)  # why each was removed, by its name
     known: dict[Script, ScriptDecision] = field(default_factory=dict)  # the decision about each script so far
     # keepalived would count this configuration as an error, because the host lacks a track script or an
     # account. The missing account of a notify script does not count.
@@ -131,6 +133,7 @@ class ScriptChecker:
         decision = self._decide_required(script)
         if decision.script is None:
             self.add_log_line(f"Disabling track script {name}: it cannot run, and instances do not track it")
+            self.disabled_trackers[name] = decision.reason
         return decision.script
 
     def _checked_vrrp_blocks(self, blocks: Mapping[str, K]) -> dict[str, K]:
@@ -189,7 +192,8 @@ class ScriptChecker:
         words = " ".join(f"'{word}'" for word in script.argv)
         why = WHY_REMOVED[decision.status].format(words)
         self.add_log_line(why)
-        self.disabled[why] = None
+        lacks_default_user = decision.status is ScriptStatus.NO_USER and script.user is None
+        self.disabled[f"{why}: {NO_USER_REMEDY}" if lacks_default_user else why] = None
         self.removed_check_programs.add(script.argv[0])
         if decision.status is ScriptStatus.NO_USER:
             self.wrong = True
@@ -247,18 +251,19 @@ class ScriptChecker:
 
     def problems(self) -> Iterator[Problem]:
         """Yield a problem for each program that may not run."""
-        reasons = {
-            script.argv[0]: decision.reason
-            for script, decision in self.known.items()
-            if decision.script is None
-        }
-        for program, reason in reasons.items():
+        refused = {script.argv[0]: each for script, each in self.known.items() if each.script is None}
+        for program, decision in refused.items():
             kind = "script_disabled"
             what = "the script is left out"
             if program in self.removed_check_programs:
                 kind = "check_cannot_run"
                 what = "a check cannot run, so a failure of the server goes unnoticed"
-            yield Problem(kind, what, program, reason, f"fix {program}; it is used as soon as it is safe")
+            reason = decision.reason
+            remedy = f"fix {program}; it is used as soon as it is safe"
+            if decision.status is ScriptStatus.NO_USER:
+                reason = reason.removesuffix(f": {NO_USER_REMEDY}")
+                remedy = f"create the account, or {NO_USER_REMEDY}, and reload"
+            yield Problem(kind, what, program, reason, remedy)
 
     def status_of(self, script: Script) -> ScriptStatus:
         """Return the status of a script, without recording a decision or log lines.

@@ -28,6 +28,7 @@ from keepalive_py.system import disk
 from keepalive_py.system.accounts import Account, account
 
 DEFAULT_USER = "keepalived_script"
+NO_USER_REMEDY = "set `script_user` in global_defs to an account that exists, such as root"
 SHELL = "/bin/sh"
 WORD_ENDS = re.compile(r"[\s=;|&<>(){}'\"`]+")  # separators of paths in a shell command or an option
 MAX_LINKS = 40  # as in the kernel
@@ -60,7 +61,9 @@ class ScriptDecision:
 
     @property
     def reason(self) -> str:
-        return self.log_lines[-1] if self.log_lines else self.status.value
+        if self.log_lines:
+            return self.log_lines[-1]
+        return self.status.value + (f": {NO_USER_REMEDY}" if self.status is ScriptStatus.NO_USER else "")
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,6 +99,8 @@ class Diagnostic:
     is_secret: bool = field(default=False, compare=False, repr=False)  # no output may show the source line
     drops_block: bool = False  # a whole block of the text is left out
     depends_on_host: bool = False  # another host might not have this problem
+    # The line has no misspelt word: its value is out of range, or its keyword belongs to another block.
+    is_readable: bool = field(default=False, compare=False, repr=False)
 
     @property
     def is_loss(self) -> bool:
@@ -222,4 +224,5 @@ def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) ->
         omitted_count=count,
         loses=any(item.is_loss for item in (worst, *omitted)),
         drops_block=any(item.drops_block for item in omitted),
+        is_readable=len(omitted) < MAX_OMITTED and all(item.is_readable for item in (worst, *omitted)),
     )

@@ -177,6 +177,7 @@ class ParserDiagnostics:
                 may_recur=affects_one_setting(line, bad, keyword),
                 keyword=keyword.name,
                 drops_block=bad.used is UNSET and opens_block(line, keyword),
+                is_readable=bad.is_readable and affects_one_setting(line, bad, keyword),
             )
         )
 
@@ -282,6 +283,7 @@ class ParserDiagnostics:
                 loses=is_block or not is_meaningless,
                 may_recur=not is_block and not hides_word,
                 drops_block=is_block,
+                is_readable=not is_block and word.text in self.language.owners,
             )
         )
 

@@ -133,6 +133,7 @@ class BadValue(ValueError):
       `Diagnostic.is_loss` decides.
     - `intended` is the value that the author evidently meant, such as 5 for `5;`. If the keyword has that
       value anyway, nothing is lost.
+    - `is_readable` says that the value is well formed, and only beyond a limit.
     """
 
     def __init__(
@@ -147,8 +148,10 @@ class BadValue(ValueError):
         notes: tuple[str, ...] = (),
         intended: Any = UNSET,
         loses: bool | None = None,
+        is_readable: bool = False,
     ) -> None:
         super().__init__(summary)
+        self.is_readable = is_readable
         self.intended = intended
         self.loses = loses
         self.summary = summary

@@ -153,7 +153,9 @@ class Integer(Kind):
             intended = value if digits and HARMLESS_TAIL.fullmatch(text, match.end()) else UNSET
             raise self._error(f"`{text}` is not a number", word, substitute, intended)
         if not in_range:
-            raise self._error(f"`{text}` is outside {self.range}", word, nearest, value)
+            error = self._error(f"`{text}` is outside {self.range}", word, nearest, value)
+            error.is_readable = bool(digits)
+            raise error
         return value
 
     def _error(self, summary: str, word: int, substitute: int | None, intended: int) -> BadValue:
@@ -204,7 +206,9 @@ class Seconds(Kind):
                 f"`{text}` is not a number of {self.name}", value if is_used else None, intended
             )
         if not in_range:
-            raise self._error(f"`{text}` is out of range", intended=value)
+            error = self._error(f"`{text}` is out of range", intended=value)
+            error.is_readable = bool(whole or decimals)
+            raise error
         if decimals and len(decimals) > 6:
             raise self._error(f"`{text}` has more than six decimals", value)
         return value

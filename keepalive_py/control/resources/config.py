@@ -68,6 +68,13 @@ TRIAL_ID: Final = Field(
     "daemon remembers the last 64 trials.",
     default="",
 )
+UNATTENDED: Final = Field(
+    name="unattended",
+    doc="Apply what SIGHUP would apply. That is more only if /v1/config says `lenient`, because the daemon "
+    "runs under the name keepalived. The unit's reload sets it. It has no effect on a trial.",
+    type="boolean",
+    default=False,
+)
 CANDIDATE: Final = Field(
     name="candidate",
     doc="Preview the reload as if a new file were already installed. `config validate` writes "
@@ -113,7 +120,10 @@ async def apply(call: Call) -> Response:
             keep_rollback=body["keep_rollback"],
         )
     return await configurations.apply(
-        confirm=body["confirm"], keep_rollback=body["keep_rollback"], keep_holds=body["keep_holds"]
+        confirm=body["confirm"],
+        keep_rollback=body["keep_rollback"],
+        keep_holds=body["keep_holds"],
+        unattended=body["unattended"],
     )
 
 
@@ -173,7 +183,7 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(CONFIRM, TRIAL, ACCEPT, KEEP_ROLLBACK, KEEP_HOLDS),
+        body=(CONFIRM, TRIAL, ACCEPT, KEEP_ROLLBACK, KEEP_HOLDS, UNATTENDED),
         handler=apply,
         errors=(409,),
     ),

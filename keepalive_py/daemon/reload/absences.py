@@ -23,14 +23,13 @@ from keepalive_py.config.template_markers import DEFAULT_MARKER
 from keepalive_py.config.tools.diff import service_title
 from keepalive_py.net import Address, Protocol
 
-__all__ = ["changes_by_absence"]
+__all__ = ["changes_by_absence", "turned_to_multicast"]
 
 Finding = tuple[Span | None, str]  # the place in a file, and the message
 
 
 def changes_by_absence(old: Config, new: Config, texts: Mapping[str, bytes]) -> Iterator[Finding]:
-    """Yield each change with its location. `texts` are the new files by path."""
-    yield from _turned_to_multicast(old, new)
+    """Yield each change of a service with its location. `texts` are the new files by path."""
     template_defaults = set(_blocks_with_default_protocol(texts))
     suspects = [vs for vs in new.virtual_servers if vs.unwritten or template_defaults]
     if not suspects:
@@ -95,7 +94,7 @@ def _methods_by_server(vs: VirtualServer) -> dict[Address, Forwarding]:
     return {server.endpoint.address: server.forwarding for server in servers if server}
 
 
-def _turned_to_multicast(old: Config, new: Config) -> Iterator[Finding]:
+def turned_to_multicast(old: Config, new: Config) -> Iterator[Finding]:
     """Yield the VRRP instances that have lost their last unicast peer, but still have keywords of unicast."""
     unicast = [instance for instance in old.vrrp_instances.values() if instance.unicast_peers]
     for instance in new.vrrp_instances.values():

@@ -102,7 +102,8 @@ class ConfigRequests:
             "kept_lists": running.kept_lists.lines()[:MAX_SHOWN],
             "last_plan": list(reloader.changes[:MAX_SHOWN]),
             "warnings": life_cycle.warnings[:MAX_SHOWN],
-            # The reasons against the last reload that a confirmation has overridden.
+            "lenient": life_cycle.is_lenient,  # whether the field `unattended` of a reload has an effect
+            # The reasons against the last reload that a confirmation or lenience has overridden.
             "waived": [reason.text for reason in life_cycle.waived] if rejected is None else [],
         }
 
@@ -221,14 +222,27 @@ class ConfigRequests:
         reloader = self._reloader
         return reloader.with_offered_pools(loaded.keeping(reloader.running.loaded.kept_lists))
 
-    async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
+    async def apply(
+        self,
+        *,
+        confirm: bool,
+        keep_rollback: bool = False,
+        keep_holds: bool = False,
+        unattended: bool = False,
+    ) -> Json:
         """Reload, and return the status.
 
         - `confirm` accepts the reasons of the last refusal, or all reasons if there was no refusal.
         - `keep_rollback` keeps the reload from returning to files that an operator has rolled back.
         - `keep_holds` refuses an edit while an earlier one is undone, even if its files have changed since.
+        - `unattended` tolerates what SIGHUP does.
         """
-        request = ReloadRequest(is_confirmed=confirm, ends_rollback=not keep_rollback, keeps_holds=keep_holds)
+        request = ReloadRequest(
+            is_confirmed=confirm,
+            ends_rollback=not keep_rollback,
+            keeps_holds=keep_holds,
+            is_unattended=unattended,
+        )
         return await self._status_after(self.submit(request))
 
     async def try_files(

@@ -21,6 +21,7 @@ from keepalive_py.daemon.reload.loading import LEFT_OUT
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.problem import Problem, Severity, merged
+from keepalive_py.system import identity
 
 __all__ = ["IgnoredSettings"]
 
@@ -55,6 +56,8 @@ class IgnoredSettings(Component):
         # `merged` joins the problems that differ only in location and evidence.
         self._problems = [*self._unsupported_keywords(config), *merged(_empty_blocks(config))]
         self._problems += islice(_kept_lists(self._running.loaded.kept_lists), MAX_PROBLEMS)
+        if identity.command_line():  # under another name, a reload asks before it takes the last peer
+            self._problems += islice(_instances_without_peers(config), MAX_PROBLEMS)
         for kind, codes in KINDS.items():
             of_kind = (diagnostic for diagnostic in diagnostics if diagnostic.code in codes)
             self._problems += _problems(kind, of_kind)
@@ -86,6 +89,14 @@ def _kept_lists(kept: KeptLists) -> Iterator[Problem]:
     what = "the service keeps its last allow list, which the files have lost"
     for service, last in kept.services.items():
         yield Problem("access_list_kept", what, service, last.cause, KEPT_REMEDY, Severity.CRITICAL)
+
+
+def _instances_without_peers(config: Config) -> Iterator[Problem]:
+    what = "a VRRP instance has keywords of unicast but no unicast_peer, so its adverts are multicast"
+    remedy = "add a peer, or remove all its keywords of unicast"
+    for instance in config.vrrp_instances.values():
+        if instance.has_unicast_keyword and not (instance.unicast_peers or instance.unicast_fault_no_peer):
+            yield Problem("config_left_out", what, instance.name, "", remedy, Severity.NOTE)
 
 
 def _empty_blocks(config: Config) -> Iterator[Problem]:

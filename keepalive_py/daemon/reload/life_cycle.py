@@ -64,12 +64,13 @@ from keepalive_py.daemon.reload.reload_checks import (
     END_ROLLBACK,
     Validation,
     is_damaged,
+    is_tolerable,
     new_warnings,
     validate_reload,
 )
 from keepalive_py.daemon.reload.reloader import MAX_LOGGED, Reloader
 from keepalive_py.dataclasses import replace
-from keepalive_py.system import disk, log, upgrade
+from keepalive_py.system import disk, identity, log, upgrade
 from keepalive_py.system.conditions import evidence_of
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.tasks import cancel_and_wait, start_task
@@ -133,19 +134,24 @@ class QueuedReload(Reload):
 
 
 class LifeCycle:
-    """The owner of the queue and of the files' state. Setting `signalled` asks for a plain reload.
+    """The owner of the queue and of the files' state. Setting `signalled` asks for a plain reload, and
+    `unattended` for one that is lenient under the name keepalived (see `lenience`).
 
     At the start call `recall`, then `on_started` once the first configuration runs, and then `run`.
     """
 
     def __init__(
-        self, reloader: Reloader, signalled: asyncio.Event, create_trial: Callable[[], ChangeTrial]
+        self,
+        reloader: Reloader,
+        signalled: asyncio.Event,
+        create_trial: Callable[[], ChangeTrial],
+        unattended: asyncio.Event | None = None,
     ) -> None:
         self.state = State.ACCEPTED  # of the files as they were read last
         self.holds: list[Hold] = []  # on those files
         self.has_started_on_hold = False  # until a configuration is accepted
         self.rejected: RejectedReload | None = None  # the last one, until a reload succeeds
-        self.waived: tuple[Reason, ...] = ()  # the reasons that a confirmation overrode at the last reload
+        self.waived: tuple[Reason, ...] = ()  # the reasons that the last reload has overridden
         self.warnings: list[str] = []  # the warnings that were new at the last reload
         self._reloader = reloader
         self._running = reloader.running
@@ -153,6 +159,7 @@ class LifeCycle:
         self._hold_store = reloader.history.holds
         self._hold_rules = HoldRules(reloader)
         self._signalled = signalled
+        self._unattended = unattended or asyncio.Event()
         self._create_trial = create_trial
         self._queue: deque[QueuedReload] = deque()  # the first one is being served
         self._submitted = asyncio.Event()
@@ -270,6 +277,11 @@ class LifeCycle:
     def is_busy(self) -> bool:
         return bool(self._queue)
 
+    @property
+    def is_lenient(self) -> bool:
+        """Whether unattended reloads tolerate what keepalived would run."""
+        return bool(identity.command_line())
+
     def submit(self, request: ReloadRequest) -> Reload:
         """Queue a request. If an equal request waits at the end of the queue, return that one instead."""
         self._submitted.set()
@@ -302,7 +314,8 @@ class LifeCycle:
             reload.stop_trial(reason)
 
     async def run(self) -> None:
-        signals = start_task(self._follow_signals(), "the signals for a reload")
+        requests = {self._signalled: ReloadRequest(), self._unattended: ReloadRequest(is_unattended=True)}
+        signals = [start_task(self._follow(*each), "the signals for a reload") for each in requests.items()]
         self._reloader.left_out.start()  # retries the scripts and keys that were unusable
         try:
             while True:
@@ -314,14 +327,14 @@ class LifeCycle:
         finally:
             while self._queue:
                 self._queue.popleft().outcome.cancel()
-            await cancel_and_wait([signals])
+            await cancel_and_wait(signals)
             await self._reloader.left_out.close()
 
-    async def _follow_signals(self) -> None:
+    async def _follow(self, signalled: asyncio.Event, request: ReloadRequest) -> None:
         while True:
-            await self._signalled.wait()
-            self._signalled.clear()
-            self.submit(ReloadRequest())
+            await signalled.wait()
+            signalled.clear()
+            self.submit(request)
 
     async def _serve(self, reload: QueuedReload) -> TrialResult:
         if reload.stopped.done():
@@ -429,6 +442,10 @@ class LifeCycle:
             shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
                 validation = await validate(is_confirmed=True)
+        if validation.refusal and request.is_unattended and self.is_lenient:
+            arguments = self._reloader.options, self._running.loaded, loaded, validation
+            if await asyncio.to_thread(is_tolerable, *arguments):
+                validation = Validation(reasons=validation.reasons)
         if request.keeps_holds and holds and not self.hold_reasons(loaded) and not validation.is_final:
             # Each file has changed, so only `keeps_holds` stands in the way.
             validation = replace(validation, remedy=KEEPS_HOLDS)
@@ -476,8 +493,9 @@ class LifeCycle:
         for note in loaded.remarks:
             log.event(note)
         self.waived = validation.reasons
+        how = "as keepalived would" if request.is_unattended else "by the confirmation"
         for reason in self.waived[:MAX_LOGGED]:
-            log.event(f"Reload: accepted by the confirmation: {reason.text}")
+            log.event(f"Reload: accepted {how}: {reason.text}")
         previous = self._running.loaded
         applied_at = self._reloader.applied_at
         is_watched_edit = self._reloader.options.watch and bool(await self._hold_rules.changed_files(loaded))
@@ -493,7 +511,8 @@ class LifeCycle:
         elif self._reloader.verified is False:
             self.warnings.insert(0, f"{NOT_IN_EFFECT}: the kernel's table is not as it was written")
         if is_watched_edit and request.trial_seconds is None:
-            self._is_loaded_by_watch = request == ReloadRequest()  # the request of `--watch`
+            # The request of `--watch`, or a signal that has come just before it.
+            self._is_loaded_by_watch = replace(request, is_unattended=False) == ReloadRequest()
         return None
 
     def _may_undo(self, request: ReloadRequest, loaded: LoadedConfig) -> bool:

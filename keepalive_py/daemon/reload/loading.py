@@ -106,6 +106,7 @@ class LoadedConfig:
     policy: ScriptPolicy = ScriptPolicy(None)
     remarks: tuple[str, ...] = ()
     disabled: tuple[str, ...] = ()  # those remarks that are about checks that do not run
+    disabled_trackers: tuple[tuple[str, str], ...] = ()  # the name of each such `vrrp_script`, and the reason
     lacks_account_or_tracker: bool = False  # a script's user or a `vrrp_script`; fails `-t`, as in keepalived
 
     # What was read. `capture` has the texts.
@@ -559,6 +560,7 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
         policy=vetting.policy,
         remarks=remarks,
         disabled=disabled,
+        disabled_trackers=tuple(vetting.disabled_trackers.items()),
         lacks_account_or_tracker=lacks_account_or_tracker,
         files=loaded.files,
         watched=watched,

@@ -8,6 +8,7 @@
 - A missing line must not change the protocol or method of a running service (`absences`).
 - A service must not lose an allow list (`kept_lists`) or an extension (`unmatched_blocks`) by accident.
 - A refusal lists every reason, and a confirmation accepts only the reasons that were listed.
+- A reload for a program that cannot answer a refusal tolerates some losses (`is_tolerable`, `lenience`).
 
 A `LoadedConfig` is the result of reading the files: the `config`, the parser's `diagnostics`, and the texts
 (`capture`). A `Reason` is one objection to it. A confirmation is `keepalive-ctl reload --confirm`. Examples:
@@ -43,14 +44,23 @@ from keepalive_py.config.reasons import FINAL_KINDS, Reason, ReasonKind, reasons
 from keepalive_py.config.tools.diff import stored_name
 from keepalive_py.config.unmatched_blocks import lost_extensions
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.absences import changes_by_absence
+from keepalive_py.daemon.reload.absences import changes_by_absence, turned_to_multicast
 from keepalive_py.daemon.reload.kept_lists import KEPT_REMEDY
+from keepalive_py.daemon.reload.lenience import Lenience, tracked_scripts
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Validation", "is_damaged", "new_warnings", "start_blocker", "validate_reload"]
+__all__ = [
+    "PendingReload",
+    "Validation",
+    "is_damaged",
+    "is_tolerable",
+    "new_warnings",
+    "start_blocker",
+    "validate_reload",
+]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
@@ -116,6 +126,7 @@ class Validation:
     is_final: bool = False  # no confirmation can overrule it
     is_undone: bool = False  # it was applied, and taken back because the kernel refused a step
     is_confirmed: bool = False  # an operator has accepted the reasons, but one of them is final
+    closes_service: bool = False  # a running service would serve no client
 
     @property
     def kinds(self) -> set[ReasonKind]:
@@ -181,7 +192,23 @@ def validate_reload(
     remedy = _remedy(validation.kinds, outages, _lacks_access_list(running, new))
     if is_confirmed:
         remedy = f"the last refusal did not show all of this: {remedy}"
-    return Validation(_with_error_count(validation, _new_errors(running, new)), remedy, reasons=reasons)
+    refusal = _with_error_count(validation, _new_errors(running, new))
+    return Validation(refusal, remedy, reasons=reasons, closes_service=bool(outages))
+
+
+def is_tolerable(options: Options, running: LoadedConfig, new: LoadedConfig, refused: Validation) -> bool:
+    """Tell whether a lenient reload applies `new` in spite of the result of `validate_reload`."""
+    if options.strict or refused.closes_service or running.config is None or new.config is None:
+        return False
+    kinds = {ReasonKind.LOSS}
+    # Otherwise a setting that this host would ignore may be a check or an access list.
+    if not (new.config.has_python_checks() or new.config.allow_lists or new.config.deny_lists):
+        kinds.add(ReasonKind.HOST_LOSS)
+    if not refused.kinds or not refused.kinds <= kinds:
+        return False
+    if is_damaged(options, running, new) or _lacks_access_list(running, new):
+        return False
+    return not any(_ignored_settings(running, new, Lenience(running.config, new.config)))
 
 
 def _refusing_reasons(collected: Sequence[Reason], *, is_generation: bool) -> tuple[Reason, ...]:
@@ -309,31 +336,51 @@ def _new_errors(running: LoadedConfig, new: LoadedConfig) -> list[str]:
     return [_with_hint(loss) for loss in losses if loss.severity is Severity.ERROR]
 
 
-def _ignored_settings(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
-    """Yield what `new` would lose and `running` does not, the likeliest cause first.
+def _ignored_settings(
+    running: LoadedConfig, new: LoadedConfig, lenience: Lenience | None = None
+) -> Iterator[str]:
+    """Yield what `new` would lose and `running` does not, the likeliest cause first. With `lenience`, leave
+    out what it tolerates.
 
     The errors come first, and again among all losses. The caller removes the duplicates.
     """
     assert running.config is not None
     assert new.config is not None
     losses = new_losses(running.diagnostics, new.diagnostics)
-    yield from _new_errors(running, new)
+    losses = [loss for loss in losses if not (lenience and lenience.tolerates(loss))]
+    yield from (_with_hint(loss) for loss in losses if loss.severity is Severity.ERROR)
     for path, text in running.capture.texts.items():
         new_text = new.capture.texts.get(path, text)  # a file that is no longer read counts as unchanged
         is_emptied = not new_text.strip() and _has_settings(text)
         if is_emptied:
             yield f"{path} is empty (if that is intended, put a comment into the file)"
     yield from map(_with_hint, losses)
-    disabled = set(running.disabled)
-    yield from (f"a check would be lost: {note}" for note in new.disabled if note not in disabled)
-    yield from _missing_on_host(running, new)
+    if not lenience or lenience.loses_check:
+        disabled = set(running.disabled)
+        yield from (f"a check would be lost: {note}" for note in new.disabled if note not in disabled)
+    yield from _lost_trackers(running, new)
+    yield from _missing_on_host(running, new, lenience)
+    if not lenience:
+        yield from (_with_location(*each) for each in turned_to_multicast(running.config, new.config))
     for where, change in changes_by_absence(running.config, new.config, new.capture.texts):
         yield _with_location(where, change)
     yield from _opened_services(running, new)
     for block in lost_extensions(running.config, new.config):
+        if lenience and not block.has_access_list:
+            continue
         lost = "its access list and other settings" if block.has_access_list else "its settings"
         what = f"{block.title} matches no virtual server of the main file, so no service would get {lost}"
         yield _with_location(block.where, f"{what}: give both files the same first line, or remove the block")
+
+
+def _lost_trackers(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+    """Yield the running trackers that the files still name, but whose scripts could no longer run."""
+    assert running.config is not None
+    assert new.config is not None
+    for name, reason in new.disabled_trackers:
+        is_running = name in running.config.vrrp_scripts and name in tracked_scripts(running.config)
+        if is_running and name in tracked_scripts(new.config):
+            yield f"a tracker would be lost: vrrp_script {name}: {reason}"
 
 
 def _opened_services(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
@@ -350,11 +397,12 @@ def _opened_services(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
                 yield f"{last.cause}, so {service} would admit all clients"
 
 
-def _missing_on_host(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+def _missing_on_host(running: LoadedConfig, new: LoadedConfig, lenience: Lenience | None) -> Iterator[str]:
     """Yield what `new` names and the host lacks, unless the running configuration names it too."""
     named = {(reference.kind, reference.name) for reference in running.references}
     for reference in new.references:
-        if reference.lack and (reference.kind, reference.name) not in named:
+        is_new_lack = reference.lack and (reference.kind, reference.name) not in named
+        if is_new_lack and not (lenience and lenience.tolerates_lack(reference)):
             user = f" ({reference.user})" if reference.user else ""
             yield _with_location(
                 reference.where, f"the {reference.kind} {reference.name}{user} {reference.lack}"

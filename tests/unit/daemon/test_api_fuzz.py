@@ -117,7 +117,9 @@ class OneConfiguration:
     async def preview(self, candidate="") -> dict[str, Any]:
         return {}
 
-    async def apply(self, *, confirm: bool, keep_rollback: bool, keep_holds: bool) -> dict[str, Any]:
+    async def apply(
+        self, *, confirm: bool, keep_rollback: bool, keep_holds: bool, unattended: bool
+    ) -> dict[str, Any]:
         return {}
 
     async def try_files(

@@ -105,6 +105,7 @@ def run(client: Client, args: argparse.Namespace) -> int:
         trial_seconds=args.trial,
         accept=args.accept or None,
         keep_rollback=keep_rollback or None,
+        unattended=(is_run_by_systemd() and before.get("lenient")) or None,
     )
     # A daemon of an earlier release has only one trial at a time, and gives it no id.
     trial_id = None if args.trial is None else (reply.get("trial") or {}).get("id")

@@ -169,5 +169,6 @@ def _group(words: Any, index: int) -> int:
 
 def _interface(text: str, index: int) -> str:
     if not 0 < len(text) <= 15:
-        raise BadValue(f"`{text}` is not an interface name", expected="1 to 15 characters", word=index)
+        summary = f"`{text}` is not an interface name"
+        raise BadValue(summary, expected="1 to 15 characters", word=index, is_readable=bool(text))
     return text
