@@ -1,7 +1,7 @@
 """What a dying server costs each client, and what `redispatch` costs a healthy pool, beside HAProxy.
 
     python bench/rescue.py
-    LIMIT=3000 KERNEL_OPTION=time-travel=inf-cpu tests/kernel/boot python bench/rescue.py --dataplane ipvs
+    LIMIT=3000 CLOCK=virtual tests/kernel/boot python bench/rescue.py --dataplane ipvs
     python bench/rescue.py --parts harm
 
 It needs root. Each figure is the median of --runs. Checks run every 5 s, and the clients are Linux's, with
@@ -12,7 +12,8 @@ a run tests the design, and says nothing about the speed of a processor.
 | part | the servers | figure |
 |---|---|---|
 | crash, silent | four fail in turn | median seconds to the answer, of the clients that meet one |
-| impatient | four crash and return in turn, twice | clients with a timeout of 1 s that fail |
+| impatient | four crash and return in turn, twice | clients that cannot connect within 1 s |
+| two, three | so many of four crash together, eight times | the same |
 | distant | 30 healthy ones are 120 ms away | the node's own SYNs for each client, without the checks |
 | loss | lose 2 % of their packets, with NAT | packets that reach a client with a server's address |
 | route | one of two cannot answer the local address | connections that fail from 5 s later on |
@@ -112,15 +113,20 @@ def wait_of_rescued(program: str, fault: str) -> float:
     return median(waits)
 
 
-def impatient(program: str) -> float:
+def impatient(program: str, together: int) -> float:
+    """A client that a crashing server resets had connected already, and no load balancer can save it."""
     with pool_of(program, 4) as pool, pool.traffic(100, timeout=0.98) as results:
-        for host in pool.hosts * 2:
+        hosts = itertools.cycle(pool.hosts)
+        for _ in range(8):
+            crashed = list(itertools.islice(hosts, together))
             time.sleep(1)
-            pool.fail(host, "crash")
+            for host in crashed:
+                pool.fail(host, "crash")
             time.sleep(1.5)
-            pool.recover(host)
+            for host in crashed:
+                pool.recover(host)
         time.sleep(1)
-    return sum(result.has_failed for result in results)
+    return sum(result.answer in ("TimeoutError", "ConnectionRefusedError") for result in results)
 
 
 def distant(program: str) -> float:
@@ -170,7 +176,9 @@ def route(program: str) -> float:
 PARTS: dict[str, tuple[Callable[[str], float], float]] = {
     "crash": (lambda program: wait_of_rescued(program, "crash"), 0.15),
     "silent": (lambda program: wait_of_rescued(program, "silent"), 0.5),
-    "impatient": (impatient, 0),
+    "impatient": (lambda program: impatient(program, together=1), 0),
+    "two": (lambda program: impatient(program, together=2), 0),
+    "three": (lambda program: impatient(program, together=3), 0),
     "distant": (distant, 0.1),
     "loss": (loss, 0),
     "route": (route, 0),

@@ -10,6 +10,8 @@ The detector does no I/O of its own. Each call gets an empty `Step`, into which 
 1. `poll` learns from the `Source` (the kernel) that a SYN is unanswered. The step asks for `probes`.
 2. `_on_result` passes on the failed probes. The step has the `events` of the server's ejection, and `moves`.
 3. With `redispatch`, `_move_clients` lets the next SYN of each waiting client go to another server.
+   It also hurries these clients (see `hurry`). While another server of the pool is suspected, that is
+   *postponed*, and the move is repeated when the suspicion has ended.
 
 `_find_local_waits` reports the FULLNAT clients that wait although their server passes the probe.
 
@@ -36,6 +38,7 @@ from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Address
 from keepalive_py.observer.detector import FailureDetector, Step
 from keepalive_py.observer.probe import Prober
+from keepalive_py.observer.rules import HURRY_TIME
 from keepalive_py.observer.source import Counts, Source
 from keepalive_py.observer.targets import Members, Target
 from keepalive_py.problem import Problem
@@ -73,6 +76,13 @@ class Pools(NamedTuple):
     gets_answers: Callable[[VirtualServer, Address], bool] = lambda vs, local: True
 
 
+class _Postponed(NamedTuple):
+    """The clients of a target were moved, but not hurried. Both times are the event loop's."""
+
+    waiting_since: float
+    expires_at: float  # then all of them are too old for a reset
+
+
 class Watch:
     """Connects the detector with the kernel, the prober and the pools.
 
@@ -91,6 +101,7 @@ class Watch:
         self._move_loop = Condition()  # runs `_move_clients` when woken, and shows UNMOVED if that fails
         self._local_waits_loop = Condition()
         self._pending_moves: dict[Target, float] = {}  # with the time since which clients wait
+        self._postponed: dict[Target, _Postponed] = {}
 
     @property
     def members(self) -> Members:
@@ -123,6 +134,7 @@ class Watch:
         await self._move_loop.end()
         self._probe_errors.forget()
         self._pending_moves = {}
+        self._postponed = {}
         self._restart_detector(Members())  # it forgets all servers, and the next `configure` is a start
 
     async def poll(self) -> None:
@@ -138,6 +150,8 @@ class Watch:
         with self._step() as step:
             refusing = self._source.refusing() if self._detector.has_distant(waiting, step.now) else ()
             self._detector.on_poll(step, waiting, refusing)
+        if self._find_resumable():
+            self._move_loop.wake()
 
     async def _find_local_waits(self) -> None:
         now = asyncio.get_running_loop().time()
@@ -238,12 +252,29 @@ class Watch:
         """Move the waiting clients of all queued targets at once, after the ejections are in the table."""
         moves = self._pending_moves
         self._pending_moves = {}
+        if not (moves or self._postponed):
+            return
+        await self._pools.wait_synced()
+        for target in self._find_resumable():
+            moves.setdefault(target, self._postponed.pop(target).waiting_since)
         if moves:
-            await self._pools.wait_synced()
-            clock = asyncio.get_running_loop().time
-            await self._source.move_clients(
-                moves,
-                clock() - min(moves.values()),
-                lambda: self._detector.with_trusted_pools(moves, self._pending_moves, clock()),
-            )
+            now = asyncio.get_running_loop().time()
+            hurried = functools.partial(self._choose_hurried, moves, now + HURRY_TIME)
+            await self._source.move_clients(moves, now - min(moves.values()), hurried)
             self._update_rules()
+
+    def _choose_hurried(self, moves: dict[Target, float], expires_at: float) -> list[Target]:
+        """Return the targets in `moves` whose clients may be hurried now, and postpone the others."""
+        now = asyncio.get_running_loop().time()
+        trusted = self._detector.with_trusted_pools(moves, self._pending_moves, now)
+        for target in moves.keys() - trusted:
+            self._postponed[target] = _Postponed(moves[target], expires_at)
+        return trusted
+
+    def _find_resumable(self) -> list[Target]:
+        """Return the postponed targets whose clients may be hurried now, and forget the expired ones."""
+        if not self._postponed:
+            return []
+        now = asyncio.get_running_loop().time()
+        self._postponed = {target: each for target, each in self._postponed.items() if each.expires_at > now}
+        return self._detector.with_trusted_pools(self._postponed, self._pending_moves, now)

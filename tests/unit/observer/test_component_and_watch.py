@@ -37,6 +37,8 @@ class Node:
         self.error = None  # of the counters
         self.released = None
         self.moves = []
+        self.hurried = []
+        self.probe_times = {}
         self.readings = 0
         self.reading_cost = 0.0
         self.loses_syns = self.has_limit = self.has_local_servers = False
@@ -95,10 +97,11 @@ class Node:
         return self.has_local_servers
 
     async def connect(self, target, _rs):
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(self.probe_times.get(target.host[3], 0.01))
         return self.failing.get(target.host[3], PASSED)
 
-    async def move_clients(self, targets, waited, _hurried):
+    async def move_clients(self, targets, waited, hurried):
+        self.hurried += [target.host[3] for target in hurried()]
         self.moves.append(([target.host[3] for target in targets], round(waited, 3)))
 
 
@@ -151,6 +154,26 @@ async def test_only_redispatch_moves_the_clients_of_an_ejected_server(node, keyw
     assert await node.problems(1.1) == []
     assert (node.moves, node.released) == (moves, set())
     assert [problem.kind for problem in node.observer.problems()] == ["server_ejected"]
+
+
+@pytest.mark.parametrize(
+    ("keyword", "verdict", "probe_time", "hurried"),
+    [
+        ("", Failed(Reason.REFUSED), 0.02, [1, 2]),
+        ("", PASSED, 0.1, [1]),
+        ("depool_threshold 75%", Failed(Reason.REFUSED), 0.02, []),
+    ],
+    ids=["ejected", "cleared", "stuck"],
+)
+async def test_hurrying_waits_for_a_second_suspect(node, keyword, verdict, probe_time, hurried):
+    await node.configure(service((1, 2, 3, 4), f"redispatch\n{keyword}"))
+    node.failing = {1: Failed(Reason.REFUSED), 2: verdict}
+    node.probe_times = {2: probe_time}
+    await node.clock.advance(0.535)
+    assert (len(node.moves), node.hurried) == (1, [])
+    node.failing = {1: Failed(Reason.REFUSED)} | ({} if verdict is PASSED else {2: verdict})
+    await node.clock.advance(1.5)
+    assert sorted(node.hurried) == hurried
 
 
 async def test_a_server_that_cannot_be_ejected_is_reported_and_released_at_once(node):
