@@ -21,6 +21,7 @@ FIRST_PORT: Final = 1024
 AVAILABLE_PORTS: Final = 65536 - FIRST_PORT
 # How long the conntrack entry of a closed connection blocks its source port. A Linux server that closes first
 # remembers the port for 60 s, and may reject another client's SYN from that port during this time.
+# The kernel deletes the entry sooner if its client connects again from the same port.
 CLOSED_TIME: Final = 62  # s
 USUAL_TIME_WAIT: Final = 120  # s, the default of conntrack
 PORTS_WARNING_RATIO: Final = 0.8  # of the ports for one real server
