@@ -3,9 +3,8 @@ r"""How many clients a node with `redispatch` loses while it is busy, and what a
     python bench/busy_node.py stopped    # 200 services, and the daemon gets SIGSTOP
     python bench/busy_node.py tls        # 20,000 servers, beside HTTPS checks that fill the daemon's core
     python bench/busy_node.py ejection   # its CPU time beside 200,000 flows and beside 2,000
-    LIMIT=3000 tests/kernel/boot python bench/busy_node.py ejection --dataplane ipvs --services 20
-    LIMIT=3000 KERNEL_OPTION=time-travel=inf-cpu \
-        tests/kernel/boot python bench/busy_node.py flows --dataplane ipvs
+    LIMIT=3000 CLOCK=real tests/kernel/boot python bench/busy_node.py ejection --dataplane ipvs --services 20
+    LIMIT=3000 CLOCK=virtual tests/kernel/boot python bench/busy_node.py flows --dataplane ipvs
 
 It needs root. The node is that of cloud_node.py with 14 racks, of which two fall silent. From then on 200
 clients a second come for 10 s, and each waits for 5 s. They repeat a SYN after each second, or with

@@ -2,7 +2,7 @@
 
     python bench/dns_pools.py replace                             # dnsmasq
     python bench/dns_pools.py replace --name-server consul        # or coredns; conda-forge has both
-    tests/kernel/boot python bench/dns_pools.py replace --dataplane ipvs
+    CLOCK=real tests/kernel/boot python bench/dns_pools.py replace --dataplane ipvs
     python bench/dns_pools.py replace --no-hook
     python bench/dns_pools.py partial
     python bench/dns_pools.py rest

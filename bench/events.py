@@ -1,7 +1,7 @@
 """What the events of one service cost on a node with 200 and with 2,000 services, beside release 0.6.0.
 
     python bench/events.py [--services 200 2000] [--runs 3] [--parts costs clients checks memory]
-    LIMIT=3000 tests/kernel/boot python bench/events.py --dataplane ipvs --services 100
+    LIMIT=3000 CLOCK=real tests/kernel/boot python bench/events.py --dataplane ipvs --services 100
 
 It needs root, the git history, and a machine with two idle processors. cloud_node.py describes the node.
 Each part starts each program once, and repeats its events --runs times. A figure goes to standard error as

@@ -1,6 +1,6 @@
 """Measures 10,000 FULLNAT services on a stock kernel: adding, changing and reading them.
 
-    tests/kernel/boot python bench/fullnat.py [SERVICES [SERVERS [POOLS [ROUNDS]]]]
+    CLOCK=real tests/kernel/boot python bench/fullnat.py [SERVICES [SERVERS [POOLS [ROUNDS]]]]
 
 Run inside the kernel that tests/kernel/boot starts (it makes network namespaces). Every figure is the best
 of ROUNDS. Exit status 1: the number of nf_tables rules depends on the number of services, or the table that
@@ -129,7 +129,10 @@ class Round:
 
 def main(services: int = 10_000, servers: int = 2, pools: int = 8, rounds: int = 3) -> int:
     if not TABLE.exists():
-        print(f"no IPVS here; run: tests/kernel/boot {sys.executable} bench/fullnat.py", file=sys.stderr)
+        print(
+            f"no IPVS here; run: CLOCK=real tests/kernel/boot {sys.executable} bench/fullnat.py",
+            file=sys.stderr,
+        )
         return 2
     measurements, table = Measurements(), build_table(services, servers, pools)
     gc.freeze()  # as in the daemon, so that the garbage collector is not measured

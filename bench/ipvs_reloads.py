@@ -1,6 +1,6 @@
 """Compares the CPU time of a reload that changes one weight, with the table in IPVS.
 
-    tests/kernel/boot python bench/ipvs_reloads.py [--services 2000] [--keepalived PATH]
+    CLOCK=real tests/kernel/boot python bench/ipvs_reloads.py [--services 2000] [--keepalived PATH]
 
 Each service has ten real servers, whose checks are so rare that they do not count. keepalived and
 keepalive-py read the same file. Then each service gets a `name`, first in the main file and then in
@@ -160,7 +160,9 @@ def main() -> int:
     parser.add_argument("--keepalived", default=os.environ.get("KEEPALIVED", "keepalived"), metavar="PATH")
     arguments = parser.parse_args()
     if not TABLE.exists():
-        print(f"no IPVS here; run: tests/kernel/boot {sys.executable} {sys.argv[0]}", file=sys.stderr)
+        print(
+            f"no IPVS here; run: CLOCK=real tests/kernel/boot {sys.executable} {sys.argv[0]}", file=sys.stderr
+        )
         return 2
     services = arguments.services
     version = subprocess.run([arguments.keepalived, "-v"], capture_output=True, text=True).stderr.split()[1]

@@ -1,6 +1,6 @@
 """Measures `keepalive-ctl sessions` with 100,000 sessions in the kernel.
 
-    PYTHONPATH=tests tests/kernel/boot python bench/sessions.py [SESSIONS [ROUNDS]]
+    PYTHONPATH=tests CLOCK=real tests/kernel/boot python bench/sessions.py [SESSIONS [ROUNDS]]
 
 Run inside the kernel that tests/kernel/boot starts (it makes network namespaces). The sessions are real:
 the client sends datagrams from as many addresses and ports to a FULLNAT service. Every figure is the time
@@ -112,7 +112,10 @@ def measured(node: Namespace, command: list[str], rounds: int) -> float:
 
 def main(count: int = 100_000, rounds: int = 3) -> int:
     if not TABLE.exists():
-        print(f"no IPVS here; run: tests/kernel/boot {sys.executable} bench/sessions.py", file=sys.stderr)
+        print(
+            f"no IPVS here; run: CLOCK=real tests/kernel/boot {sys.executable} bench/sessions.py",
+            file=sys.stderr,
+        )
         return 2
     node = node_with_sessions(count)
     eventually(lambda: node.proc_net("ip_vs_conn").count("\n") > count, within=30, what="sessions")

@@ -1,6 +1,6 @@
 """Compares keepalive_py with ipvsadm: writing 1,000 services with 10 real servers each to the kernel.
 
-    tests/kernel/boot python bench/tables.py [SERVICES [SERVERS [ROUNDS]]]
+    CLOCK=real tests/kernel/boot python bench/tables.py [SERVICES [SERVERS [ROUNDS]]]
 
 Run inside the kernel that tests/kernel/boot starts (it makes network namespaces). Every figure is the best
 of ROUNDS. Both programs alternate, because times on a busy machine vary from minute to minute.
@@ -180,7 +180,10 @@ ROUNDS = (ipvsadm_round, our_round, waiting_round)
 
 def main(services: int = 1000, servers: int = 10, rounds: int = 3) -> int:
     if not TABLE.exists():
-        print(f"no IPVS here; run: tests/kernel/boot {sys.executable} bench/tables.py", file=sys.stderr)
+        print(
+            f"no IPVS here; run: CLOCK=real tests/kernel/boot {sys.executable} bench/tables.py",
+            file=sys.stderr,
+        )
         return 2
     measurements, table = Measurements(), build_table(services, servers)
     for _ in range(rounds):
