@@ -4,7 +4,8 @@
     python bench/deaths.py --rates 20 --methods ECMP                   # two nodes with replication
     python bench/deaths.py --pools                                     # stalls, racks and hosts
     LIMIT=3000 CLOCK=real tests/kernel/boot python bench/deaths.py --dataplane ipvs --rates 1 20 100
-    CLOCK=real tests/kernel/boot python bench/deaths.py --dataplane ipvs --rates 20 --methods DR TUN --programs ours
+    CLOCK=real tests/kernel/boot python bench/deaths.py --dataplane ipvs --rates 20 \
+        --methods DR TUN --programs ours
 
 It needs root. Checks run every 5 s. The fault comes at a random moment between two of them, and clients go on
 for --seconds, each with a timeout of 4 s. Only connections that begin after the fault count. One is delayed

@@ -7,7 +7,8 @@
     python bench/load.py cost
     python bench/load.py overload
     python bench/load.py sessions --count 1000000      # raises the host's nf_conntrack_max while it runs
-    LIMIT=900 CLOCK=real tests/kernel/boot python bench/load.py steady --dataplane ipvs --rate 400 --table 16384
+    LIMIT=900 CLOCK=real tests/kernel/boot python bench/load.py steady --dataplane ipvs \
+        --rate 400 --table 16384
 
 It needs root, cc(1), nginx and haproxy, and the machine alone. The node has the services of the reference
 system, with `redispatch`, TOA and a conntrack table that does not grow; only with `growing` it does, and the
