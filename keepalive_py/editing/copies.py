@@ -29,8 +29,9 @@ from keepalive_py.editing.mentions import Renaming
 from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.pools import WRITTEN_MARK
 from keepalive_py.editing.server_index import SERVER_KEYWORDS
+from keepalive_py.net import Endpoint
 
-__all__ = ["copy_of"]
+__all__ = ["copy_of", "is_ambiguous", "new_check_ports"]
 
 # Keywords whose address may be meant to stay when the head changes. If one of them names the original's
 # address, it is not clear whether to replace it, so the copy is refused.
@@ -45,33 +46,47 @@ def copy_of(
     values: Mapping[Entry, str],
     renaming: Renaming,
     overridden: Collection[Entry],
-    omitted: Collection[Entry] = (),
 ) -> str:
     """Return the text of a copy of `block` with the new `head`. Raises EditError.
 
     - `values`: new values for some lines of the block.
     - `renaming`: replaces the original's address and port in all lines.
     - `overridden`: lines that the caller will set afterwards, so it does not matter what they name.
-    - `omitted`: entries of the block that the copy does not get.
     """
     layout.require_editable_entry(block)
-    for inner in omitted:
-        _require_in_text(layout, block, inner)
-    gone = {line for inner in omitted for line in (inner, *inner.descendants())}
-    values = {inner: value for inner, value in values.items() if inner not in gone}
     for inner in block.descendants():
-        is_copied = inner not in overridden and inner not in values and inner not in gone
-        if is_copied and _is_ambiguous(block, inner, renaming):
+        is_copied = inner not in overridden and inner not in values
+        if is_copied and is_ambiguous(block, inner, renaming):
             raise _ambiguity_error(layout, block, inner)
         is_renamed = is_copied and renaming.applied(inner.line.raw) != inner.line.raw
         if inner in values or is_renamed:
             _require_in_text(layout, block, inner)
     # Whoever names an original has chosen its checks, so they are not marked as inherited.
-    body = WRITTEN_MARK.sub("", _body(layout, block, values, omitted))
+    body = WRITTEN_MARK.sub("", _body(layout, block, values))
     return f"{block.keyword} {head}{renaming.applied(body)}"
 
 
-def _is_ambiguous(block: Entry, inner: Entry, renaming: Renaming) -> bool:
+def new_check_ports(block: Entry, old: Endpoint, new: Endpoint) -> dict[Entry, str]:
+    """Return the new value of each `connect_port` in a block of the server `old` that has its port.
+
+    `Renaming` replaces a port only after an address.
+    """
+    return {
+        inner: str(new.port)
+        for inner in block.descendants()
+        if inner.keyword == "connect_port" and inner.line.text(1) == str(old.port)
+        if old.port != new.port and not _checks_another_host(inner, old)
+    }
+
+
+def _checks_another_host(port: Entry, server: Endpoint) -> bool:
+    """Tell whether the check with this `connect_port` has a `connect_ip` that is not the server's."""
+    assert port.parent is not None
+    matcher = Renaming({server.address}, address=None, old_port=0, new_port=0)
+    return any(not matcher.mentions_address(target.line.raw) for target in port.parent.named("connect_ip"))
+
+
+def is_ambiguous(block: Entry, inner: Entry, renaming: Renaming) -> bool:
     """Tell whether the line `inner` may refer to the original in a way that cannot be rewritten safely.
 
     `leaves_address` and `leaves_port` say that the old address or port would remain after the renaming.
@@ -128,7 +143,7 @@ def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
         )
 
 
-def _body(layout: Layout, block: Entry, values: Mapping[Entry, str], omitted: Collection[Entry]) -> str:
+def _body(layout: Layout, block: Entry, values: Mapping[Entry, str]) -> str:
     """Return the block's text after its head, with the new `values`.
 
     A comment after the head or the opening brace describes the original, and is left out.
@@ -137,8 +152,7 @@ def _body(layout: Layout, block: Entry, values: Mapping[Entry, str], omitted: Co
     document = layout.document(block.file)
     start = document.end_of(block.line)
     # The offsets of the splices count from `start`, because they are applied to the body alone.
-    removals = map(layout.remove, omitted)
-    splices = [each._replace(start=each.start - start, end=each.end - start) for each in removals]
+    splices = []
     for entry, value in values.items():
         words = entry.line.words
         keyword_width = words[1].span.column - words[0].span.column  # with the space after it

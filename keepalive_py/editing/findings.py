@@ -30,6 +30,7 @@ from keepalive_py.editing.reports import warnings_of
 from keepalive_py.net import Address
 
 __all__ = [
+    "FAILS_TEST",
     "ROUTE_SELECTORS",
     "Finding",
     "attributes_of",
@@ -46,6 +47,7 @@ __all__ = [
 # Routes to one destination that differ in one of these attributes serve different purposes.
 ROUTE_SELECTORS: Final = ("table", "priority", "tos", "src")
 ROUTE_DEFAULTS: Final = (("table", "main"), ("table", 254), ("priority", 0), ("tos", 0))
+FAILS_TEST: Final = "a reload accepts this, but `-t` fails for it"
 SEVERITIES: Final[Mapping[Severity, Literal["note", "warning", "error"]]] = {
     Severity.NOTE: "note",
     Severity.WARNING: "warning",
@@ -102,7 +104,10 @@ def new_findings(
         return []
     assert before.config is not None
     assert after.config is not None
-    of_parser = new_diagnostics(before.diagnostics, after.diagnostics)
+    of_parser = [
+        replace(each, notes=(*each.notes, FAILS_TEST)) if each.exit_class else each
+        for each in new_diagnostics(before.diagnostics, after.diagnostics)
+    ]
     of_model = [
         *_added(_lint(before.config), _lint(after.config)),
         *_addresses_without_instance(before.config, after.config),

@@ -1,8 +1,8 @@
 """What a new server gets from the other servers of its service, which are its *pool*.
 
-It gets their port if all have the same, and likewise their checks. The lines of a server that its checks
-inherit, such as `retry` and `virtualhost`, count as a part of the checks. A check that may be about one
-particular server is not passed on, because the new server would then have the health of that one.
+It gets their port if all have the same, and likewise each of their lines, such as the weight and the checks.
+A check that may be about one particular server is not passed on, because the new server would then have the
+health of that one. `like_others` writes the lines.
 """
 
 from __future__ import annotations
@@ -14,24 +14,21 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS
-from keepalive_py.config.redact import has_secret
-from keepalive_py.editing.document import NewLine, nested
-from keepalive_py.editing.layout import DEFINITION, Layout
+from keepalive_py.config.blocks.real_server import CHECK_DEFAULTS, ServerHead
+from keepalive_py.editing.layout import Layout
 from keepalive_py.editing.mentions import Renaming
 from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.scopes import ServiceBlock, endpoint_of
-from keepalive_py.editing.values import is_writable
+from keepalive_py.editing.server_index import value_of
 from keepalive_py.net import Address, Endpoint
 
 __all__ = [
     "FOR_CHECKS",
     "KINDS",
+    "MARK",
     "WRITTEN_MARK",
-    "Checks",
     "Model",
     "Pool",
-    "canonical",
     "check_kinds",
     "is_drained",
     "lines_about_another_host",
@@ -46,23 +43,18 @@ MARK: Final = " # from the pool"  # follows an inherited check: see `inherited`
 WRITTEN_MARK: Final = re.compile(rf"[ \t]*{MARK}(?=[ \t\r]*$)", re.MULTILINE)
 
 
-class Checks(NamedTuple):
-    """The lines for the new server in the main file and in the side file, or else why it gets none."""
-
-    kinds: Sequence[str] = ()
-    main: Sequence[NewLine] = ()
-    side: Sequence[NewLine] = ()
-    obstacle: str = ""
-
-
 class Model(NamedTuple):
-    """The server whose copy has what several servers share, if the `omitted` lines are left out."""
+    """What several servers share, as it is written in one of them."""
 
+    server: Entry  # the entry that defines that server
     endpoint: Endpoint
-    omitted: set[str]  # in their `canonical` form
-    shared: list[str]  # the keywords that the copy has
-    differing: list[str]  # those that it lacks, although some of the servers have them
+    lines: list[Entry]  # the shared ones, in that entry or in its extensions
+    differing: list[str]  # the keywords that only some of the servers have, or with other values
     ports: list[int]
+
+    @property
+    def has_checks(self) -> bool:
+        return any(line.keyword in KINDS for line in self.lines)
 
 
 class Pool:
@@ -142,33 +134,27 @@ class Pool:
         """
         active = [entry for entry in self._entries if not is_drained(self._parts(entry))] or self._entries
         servers = [entry for entry in active if self._endpoint(entry) in staying] or active
-        lines = {server: self._neutral_lines(server) for server in servers}
-        best = min(servers, key=lambda server: len(lines[server]))
-        shared = set(lines[best]).intersection(*lines.values())
+        best = servers[-1]
+        endpoint = self._endpoint(best)
         parts = self._parts(best)
         own = [line for part in parts for line in part.named("weight") if is_drained(parts)]
         if len(servers) == 1:
-            targets = lines_about_another_host(parts, self._endpoint(best).address)
+            targets = lines_about_another_host(parts, endpoint.address)
             own += [line for each in self._unique(best, targets) for line in _ancestors(each)]
-        shared -= {form for form, line in lines[best].items() if line in own}
-        differing = (
-            line.keyword for each in lines.values() for form, line in each.items() if form not in shared
-        )
+        forms = {self._forms(server) for server in servers}
+        lines = [line for part in parts for line in part.children]
+        form_of = dict(zip(lines, self._forms(best), strict=True))
+        shared = set(form_of.values()).intersection(*forms) - {form_of.get(line) for line in own}
         return Model(
-            self._endpoint(best),
-            omitted={canonical(line) for form, line in lines[best].items() if form not in shared},
-            shared=[line.keyword for form, line in lines[best].items() if form in shared],
-            differing=sorted(set(differing)),
+            best,
+            endpoint,
+            lines=[line for line in lines if form_of[line] in shared],
+            differing=sorted({form[0] for of_server in forms for form in of_server if form not in shared}),
             ports=sorted({self._endpoint(server).port for server in servers}),
         )
 
-    def _neutral_lines(self, server: Entry) -> dict[str, Entry]:
-        """Return the lines of a server, by a form in which its own address is replaced."""
-        address = self._endpoint(server).address
-        renaming = Renaming({address}, type(address)(0), old_port=0, new_port=0)
-        return {
-            renaming.applied(canonical(line)): line for part in self._parts(server) for line in part.children
-        }
+    def _forms(self, server: Entry) -> tuple[tuple[str, str], ...]:
+        return tuple(form for part in self._parts(server) for form in self._layout.remembered(part, _forms))
 
     def _unique(self, server: Entry, lines: Iterable[Entry]) -> Iterator[Entry]:
         """Yield those of a server's lines that no other server has."""
@@ -188,47 +174,6 @@ class Pool:
                 entry, (each for each in part.descendants() if each.keyword == "virtualhost")
             )
         ]
-
-    def checks_for(self, new: Endpoint) -> Checks:
-        layout = self._layout
-        if not self.has_checks:
-            return Checks()
-        last = self._endpoint(self._entries[-1])
-        parts = self._parts(self._entries[-1])
-        wanted = self._form(self._entries[-1])
-        if any(self._form(entry) != wanted for entry in self._entries):
-            own = Renaming({last.address}, address=None, old_port=0, new_port=0)
-            is_own = any(own.mentions_address(line.line.raw) for part in parts for line in part.descendants())
-            return Checks(
-                obstacle="the checks of the others name their servers"
-                if is_own
-                else "the others have different checks"
-            )
-        lines = [
-            inner for part in parts for line in _check_lines(part) for inner in (line, *line.descendants())
-        ]
-        renaming = Renaming(self, None, last.port, new.port)
-        has_port = any(
-            line.keyword == "connect_port" and renaming.leaves_port(line.line.raw) for line in lines
-        )
-        is_alone = len(self._entries) == 1 and any(lines_about_another_host(parts, last.address))
-        if has_port or is_alone or any(renaming.mentions_address(line.line.raw) for line in lines):
-            return Checks(obstacle=f"a check of {last} may name that server")
-        try:
-            main = [line for entry in _check_lines(parts[0]) for line in _marked(layout, entry)]
-            side = [
-                line for part in parts[1:] for entry in _check_lines(part) for line in _marked(layout, entry)
-            ]
-        except _NotCopyable:
-            return Checks(obstacle="the checks of the others are not written in their blocks")
-        return Checks(check_kinds(parts), main, side)
-
-    def _form(self, server: Entry) -> tuple[str, ...]:
-        if not self._extensions:
-            return self._layout.remembered(server, _form)
-        return tuple(
-            sorted(line for part in self._parts(server) for line in self._layout.remembered(part, _form))
-        )
 
 
 def check_kinds(parts: Sequence[Entry]) -> list[str]:
@@ -258,13 +203,12 @@ def _ancestors(entry: Entry) -> Iterator[Entry]:
         yield entry
 
 
-def _check_lines(server: Entry) -> list[Entry]:
-    return [entry for entry in server.children if entry.keyword in KINDS or entry.keyword in FOR_CHECKS]
-
-
-def _form(server: Entry) -> tuple[str, ...]:
-    """Return the checks of a server in a form that is independent of layout, quotes or the order of lines."""
-    return tuple(sorted(map(canonical, _check_lines(server))))
+def _forms(server: Entry) -> list[tuple[str, str]]:
+    """Return each line of a server as its keyword, and a form in which its own address is replaced."""
+    endpoint = value_of(ServerHead(), server)
+    assert isinstance(endpoint, Endpoint)
+    renaming = Renaming({endpoint.address}, type(endpoint.address)(0), old_port=0, new_port=0)
+    return [(line.keyword, renaming.applied(canonical(line))) for line in server.children]
 
 
 def canonical(entry: Entry) -> str:
@@ -276,27 +220,3 @@ def canonical(entry: Entry) -> str:
         else sorted(entry.children, key=lambda each: each.keyword)
     )
     return repr((entry.line.texts, [canonical(each) for each in inner]))
-
-
-class _NotCopyable(Exception):
-    pass
-
-
-def _marked(layout: Layout, entry: Entry) -> list[NewLine]:
-    *lines, last = _copied(layout, entry)
-    return [*lines, last._replace(text=last.text + MARK) if entry.keyword in KINDS else last]
-
-
-def _copied(layout: Layout, entry: Entry) -> list[NewLine]:
-    """Return an entry's text, or its expanded lines if it comes from a variable, a loop or the like."""
-    if layout.is_editable(entry):
-        text = layout.document(entry.file).text_of(entry)
-        assert entry.parent is not None
-        if entry.file == entry.parent.file and not DEFINITION.search(text) and "include" not in text:
-            return [NewLine(text)]
-    # A secret may be kept in a file that fewer users can read.
-    if has_secret(entry.line.raw) or not is_writable(entry.line.raw, layout.defined):
-        raise _NotCopyable
-    if not entry.is_block:
-        return [NewLine(entry.line.raw)]
-    return nested(entry.line.raw, [line for child in entry.children for line in _copied(layout, child)])

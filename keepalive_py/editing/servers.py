@@ -21,11 +21,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
-from typing import NamedTuple
+from functools import partial
+from typing import Final, Literal, NamedTuple
 
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.language.diagnostics import Diagnostic, Span
-from keepalive_py.editing.copies import copy_of
+from keepalive_py.editing.copies import copy_of, new_check_ports
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, NodesDisagree, UnknownTarget
 from keepalive_py.editing.findings import note, warning
@@ -39,14 +40,14 @@ from keepalive_py.editing.keywords import (
     watch_effect,
 )
 from keepalive_py.editing.layout import Layout
+from keepalive_py.editing.like_others import Inheritance, inherit
 from keepalive_py.editing.mentions import Renaming
 from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.pools import (
+    FOR_CHECKS,
     KINDS,
-    Checks,
     Model,
     Pool,
-    canonical,
     check_kinds,
     is_drained,
     lines_about_another_host,
@@ -77,24 +78,32 @@ __all__ = [
     "text_of_copy",
 ]
 
+HOOKS: Final = ("notify_up", "notify_down")
+# What a new server takes from its pool: all that the others share, only their port and checks, or nothing.
+Following = Literal["all", "checks", "nothing"]
+
 
 class Addition(NamedTuple):
     service: ServiceBlock
     endpoint: Endpoint  # of the new server
     original: ServerBlock | None = None  # the server to copy
-    checks: Checks = Checks()  # what it gets from its pool
+    inherited: Inheritance = Inheritance()  # what it gets from its pool
+    neighbour: Entry | None = None  # the server from which that is copied
 
 
 def add_server_for_all_nodes(
     session: Session, server: str, service: str | None, like: str | None, settings: Settings
 ) -> bool:
-    """Add a real server. If nodes that share its file see different pools, it follows none of them."""
-    try:
-        return session.apply(lambda node: add_server(node, server, service, like, settings))
-    except NodesDisagree:
-        return session.apply(
-            lambda node: add_server(node, server, service, like, settings, follows_pool=False)
-        )
+    """Add a real server. If nodes that share its file see different pools, it follows them less."""
+
+    def add(follows: Following) -> bool:
+        return session.apply(lambda node: add_server(node, server, service, like, settings, follows=follows))
+
+    with contextlib.suppress(NodesDisagree):
+        return add("all")
+    with contextlib.suppress(NodesDisagree):
+        return add("checks")
+    return add("nothing")
 
 
 def add_server(
@@ -104,7 +113,7 @@ def add_server(
     like: str | None,
     settings: Settings,
     *,
-    follows_pool: bool = True,
+    follows: Following = "all",
 ) -> None:
     """Add a real server in two phases: insert its blocks, and then apply each setting to the new blocks."""
     require_server_name(server)
@@ -113,11 +122,11 @@ def add_server(
         require_server_name(like)
         additions = _plan_copies(layout, server, service, like)
     elif service:
-        additions = [_plan_in_pool(node, server, service, settings, follows_pool=follows_pool)]
+        additions = [_plan_in_pool(node, server, service, settings, follows)]
     else:
         raise EditError("name the service of the new server, or a server that it is like")
     splices: list[Splice] = []
-    for block, endpoint, original, checks in additions:
+    for block, endpoint, original, inherited, neighbour in additions:
         existing = _existing_server(block, endpoint)
         if existing:
             require_settings(layout, existing.scope, settings)  # raises EditError if it has other settings
@@ -125,7 +134,7 @@ def add_server(
             # An earlier run may have been killed before it wrote the side file.
             splices += _insert_copies(layout, original, endpoint, settings, with_main=not existing)
         elif not existing:
-            splices += _insert_new(layout, block, endpoint, checks)
+            splices += _insert_new(layout, block, endpoint, inherited, neighbour)
     if like is not None:
         _compare_with_original(node, additions, server, service, like)
     node.apply(splices)
@@ -166,9 +175,7 @@ def _endpoint(server: str, default_port: int) -> Endpoint:
     return Endpoint(wanted.address, wanted.port or default_port)
 
 
-def _plan_in_pool(
-    node: Node, server: str, service: str, settings: Settings, *, follows_pool: bool
-) -> Addition:
+def _plan_in_pool(node: Node, server: str, service: str, settings: Settings, follows: Following) -> Addition:
     """Return the addition of a server to the one service that `service` selects."""
     layout = node.layout
     blocks = select_services(layout, service)
@@ -179,42 +186,77 @@ def _plan_in_pool(
     default = _endpoint(server, 0 if virtual is None else virtual.port)
     pool = Pool(layout, blocks)
     has_port = bool(parse_name(server).port)
-    port = pool.port_of(default.address) if follows_pool and not has_port else None
+    port = pool.port_of(default.address) if follows != "nothing" and not has_port else None
     endpoint = default if port is None else Endpoint(default.address, port)
     # The service may be written in several blocks. Use the one that has the server already, or else the last.
     having = next((block for block in blocks if _existing_server(block, endpoint)), None)
     if not pool:
         return Addition(having or blocks[-1], endpoint)
-    if any(path.split("/")[0].strip().partition(" ")[0] in KINDS for path in settings):
-        checks = Checks()
-    elif endpoint.address in pool:
-        checks = Checks(obstacle="the service has its address already" if pool.has_checks else "")
-    else:
-        checks = pool.checks_for(endpoint) if follows_pool else Checks()
-    got = [f"the port {endpoint.port}"] if endpoint != default else []
-    got += [f"the check {kind}" for kind in checks.kinds]
-    has_other_ports = not has_port and pool.ports.keys() != {endpoint.port}
-    ports = ", ".join(map(str, sorted(pool.ports)))
+    model = pool.model(staying=())
+    given = {path.split("/")[0].strip().partition(" ")[0] for path in settings}
+    has_own_check = not KINDS.isdisjoint(given)
+    is_second_port = endpoint.address in pool  # which is probably another application
+
+    def wants(keyword: str) -> bool:
+        if keyword in KINDS or keyword in FOR_CHECKS:
+            return follows != "nothing" and not has_own_check and not is_second_port
+        return follows == "all" and keyword not in given
+
+    # The script of a lone server may be for that host alone, as one that fences it.
+    own_hooks = [line for line in model.lines if line.keyword in HOOKS and len(pool.endpoints) == 1]
+    inherited = inherit(
+        layout, model, endpoint, lambda line: wants(line.keyword) and line not in own_hooks, marks_checks=True
+    )
+    unshared = {*model.differing, *(line.keyword for line in own_hooks)}
+    differing = sorted(filter(wants, unshared - given))
+    if follows == "checks":  # the nodes see different lines
+        others = {*unshared, *(line.keyword for line in model.lines)} - KINDS - FOR_CHECKS - given
+        differing = sorted({*differing, *others})
+    obstacles = list(inherited.obstacles)
+    if is_second_port and pool.has_checks and not has_own_check:
+        obstacles.append("the service has its address already, so it gets no check")
     advice = f"to copy another server, remove this one and add it with `--like {pool.example}`"
-    host_names = pool.own_host_names(pool.example) if checks.kinds else []
+    host_names = pool.own_host_names(model.endpoint)
+    ports = sorted(pool.ports)
 
     def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
-        yield from _same_host_names(new, where, host_names, pool.example)
+        yield from _same_host_names(new, where, host_names, model.endpoint)
         if having and endpoint != default:
             summary = f"the service has this address already, as {endpoint}"
             yield note(
                 "other-port", summary, where, f"to add it on another port too, name that, as in {default}"
             )
-        if got and not having:
-            yield note("follows-pool", f"{endpoint} gets {' and '.join(got)} of the other servers", where)
-        if has_other_ports and not having:
-            summary = f"{endpoint} gets the port of its service, but the other servers have {ports}"
-            yield warning("differs-from-pool", summary, where, advice)
-        if checks.obstacle and not check_kinds(_parts(new)):
-            yield warning("differs-from-pool", f"{endpoint} gets no check: {checks.obstacle}", where, advice)
+        if not having:
+            got = [*([f"the port {endpoint.port}"] if endpoint != default else []), *inherited.got]
+            other_ports = ports if not has_port and ports != [endpoint.port] else []
+            yield from _like_the_others(new, where, got, other_ports, differing, advice)
+            for obstacle in obstacles:
+                yield warning("differs-from-pool", f"{endpoint} differs: {obstacle}", where, advice)
 
     _remark_on(node, service, str(endpoint), remarks)
-    return Addition(having or blocks[-1], endpoint, checks=checks)
+    return Addition(having or blocks[-1], endpoint, inherited=inherited, neighbour=model.server)
+
+
+def _like_the_others(
+    new: ServerBlock,
+    where: Span,
+    got: Sequence[str],
+    other_ports: Sequence[int],
+    differing: Sequence[str],
+    advice: str,
+) -> Iterator[Diagnostic]:
+    """Say what a new server has got from its pool, and in what it differs from some of the others."""
+    if got:
+        *first, last = dict.fromkeys(got)
+        listed = f"{', '.join(first)} and {last}" if first else last
+        yield note("follows-pool", f"{new.endpoint} gets {listed} of the other servers", where)
+    if other_ports:
+        ports = ", ".join(map(str, other_ports))
+        summary = f"{new.endpoint} gets the port of its service, but the other servers have {ports}"
+        yield warning("differs-from-pool", summary, where, advice)
+    if differing:
+        summary = f"{new.endpoint} does not get what only single servers have: {', '.join(differing)}"
+        yield warning("differs-from-pool", summary, where, advice)
 
 
 def _same_host_names(
@@ -315,19 +357,24 @@ def _plan_copies(layout: Layout, server: str, service: str | None, like: str) ->
 
 
 def _insert_new(
-    layout: Layout, service: ServiceBlock, endpoint: Endpoint, checks: Checks
+    layout: Layout, service: ServiceBlock, endpoint: Endpoint, inherited: Inheritance, neighbour: Entry | None
 ) -> Iterator[Splice]:
-    """Insert a server after the last one, also if that is in an included file."""
+    """Insert a server after the last one, also if that is in an included file.
+
+    Lines of a `neighbour` stay in its file, which fewer users may be able to read.
+    """
     block = service.scope.first
     head = f"real_server {ServerHead().write(endpoint)}"
-    lines = nested(head, checks.main)
-    last = block.named("real_server")[-1:]
-    if last and layout.is_editable(last[0]):
-        yield layout.insert_after(last[0], lines)
+    lines = nested(head, inherited.main)
+    servers = block.named("real_server")
+    if inherited.main and neighbour is not None:
+        servers = [server for server in servers if server.file == neighbour.file] or [neighbour]
+    if servers and layout.is_editable(servers[-1]):
+        yield layout.insert_after(servers[-1], lines)
     else:
         yield layout.insert_last(block, lines)
-    if checks.side and not _has_side_block(service, endpoint):
-        yield service.scope.add_to_side(layout, nested(head, checks.side))
+    if inherited.side and not _has_side_block(service, endpoint):
+        yield service.scope.add_to_side(layout, nested(head, inherited.side))
 
 
 def _has_side_block(service: ServiceBlock, endpoint: Endpoint) -> bool:
@@ -341,12 +388,10 @@ def _insert_copies(
     settings: Settings,
     *,
     with_main: bool,
-    without: Collection[str] = (),
 ) -> Iterator[Splice]:
     """Yield the splices that copy a server's parts in the main file and in the side file.
 
-    The side parts are not copied if the side file has a block for the new server already. The lines
-    whose `canonical` form is in `without` are left out.
+    The side parts are not copied if the side file has a block for the new server already.
     """
     scope = original.scope
     service = original.service
@@ -355,10 +400,7 @@ def _insert_copies(
     if not _has_side_block(service, endpoint):
         entries += [*scope.side, *scope.shared]
     for entry in entries:
-        omitted = [line for line in entry.children if canonical(line) in without] if without else []
-        if scope.main and entry not in scope.main and omitted and omitted == entry.children:
-            continue
-        lines = [NewLine(text_of_copy(layout, entry, original.endpoint, endpoint, overridden, omitted))]
+        lines = [NewLine(text_of_copy(layout, entry, original.endpoint, endpoint, overridden))]
         # A copy in the shared block would reach the other services too, so use this service's own block.
         if entry in scope.shared:
             yield service.scope.add_to_side(layout, lines)
@@ -366,36 +408,16 @@ def _insert_copies(
             yield layout.insert_after(entry, lines)
 
 
-def text_of_copy(
-    layout: Layout,
-    entry: Entry,
-    old: Endpoint,
-    new: Endpoint,
-    overridden: set[Entry],
-    omitted: Collection[Entry] = (),
-) -> str:
+def text_of_copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
     """Return the text of a server's copy, with the new address and port wherever the original has its own.
 
     Otherwise the copy's checks would still go to the original.
     """
-    # `Renaming` replaces a port only after an address, so each `connect_port` gets its new value here.
-    ports = {}
-    for inner in entry.descendants():
-        has_old_port = inner.keyword == "connect_port" and inner.line.text(1) == str(old.port)
-        if has_old_port and old.port != new.port and not _checks_another_host(inner, old):
-            ports[inner] = str(new.port)
     # The original's head may leave the port out. The copy does the same unless its port differs.
     has_port = len(entry.line.texts) > 2 or old.port != new.port
     head = ServerHead().write(new) if has_port else str(new.address)
     renaming = Renaming({old.address}, new.address, old.port, new.port)
-    return copy_of(layout, entry, head, ports, renaming, overridden, omitted)
-
-
-def _checks_another_host(port: Entry, server: Endpoint) -> bool:
-    """Tell whether the check with this `connect_port` has a `connect_ip` that is not the server's."""
-    assert port.parent is not None
-    matcher = Renaming({server.address}, address=None, old_port=0, new_port=0)
-    return any(not matcher.mentions_address(target.line.raw) for target in port.parent.named("connect_ip"))
+    return copy_of(layout, entry, head, new_check_ports(entry, old, new), renaming, overridden)
 
 
 def remove_server(node: Node, server: str, service: str | None) -> None:
@@ -467,27 +489,38 @@ def replace_servers(node: Node, service: str, servers: Sequence[str], *, like_fi
     """
     for server in servers:
         require_server_name(server)
-    for name in dict.fromkeys(map(name_of, select_services(node.layout, service))):
+    names = list(dict.fromkeys(map(name_of, select_services(node.layout, service))))
+    for name in names:
         blocks = select_services(node.layout, name)
         pool = Pool(node.layout, blocks)
         old = pool.endpoints
         found = {server: [each.endpoint for each in find_servers(blocks, server)] for server in servers}
         kept = {endpoint for endpoints in found.values() for endpoint in endpoints}
         new = [server for server, endpoints in found.items() if not endpoints]
+        if len(names) > 1 and (new or set(old) - kept):
+            summary = (
+                f"`{service}` selects {len(names)} services, which all get this pool: {', '.join(names)}"
+            )
+            finding = warning("several-pools", summary, None, "to change only one, name it by its address")
+            node.remarks.append(partial(_always, finding))
         if new and old and not like_first:
             model = pool.model(kept)
-            if not kept and pool.has_checks and KINDS.isdisjoint(model.shared):
+            if not kept and pool.has_checks and not model.has_checks:
                 raise EditError(
                     f"no server of {name} would have a check, because the present ones pass none on:"
                     f" first add the new servers with `add-server SERVER --like {_exact_name(pool.example)}`"
                 )
-            _add_like_model(node, name, new, pool, model)
+            _add_like_model(node, name, new, kept or old)
         else:
             for server in new:
-                add_server(node, server, name, _exact_name(old[0]) if old else None, {}, follows_pool=False)
+                add_server(node, server, name, _exact_name(old[0]) if old else None, {}, follows="nothing")
         for endpoint in old:
             if endpoint not in kept:
                 _remove_servers(node, _exactly(node.layout, name, endpoint), _exact_name(endpoint), name)
+
+
+def _always(finding: Diagnostic, _: Layout) -> list[Diagnostic]:
+    return [finding]
 
 
 def _exactly(layout: Layout, service: str, server: Endpoint) -> list[ServerBlock]:
@@ -496,40 +529,45 @@ def _exactly(layout: Layout, service: str, server: Endpoint) -> list[ServerBlock
     return [block for block in found if block.endpoint == server]
 
 
-def _add_like_model(node: Node, service: str, servers: Sequence[str], pool: Pool, model: Model) -> None:
+def _add_like_model(node: Node, service: str, servers: Sequence[str], kept: Collection[Endpoint]) -> None:
     """Add servers with the lines that the others share, and have the findings say which those are."""
-    host_names = pool.own_host_names(model.endpoint)
-    has_one_port = len(model.ports) == 1
-    without_port = set()
-
-    def remarks(new: ServerBlock, where: Span) -> Iterator[Diagnostic]:
-        got = [f"the port {new.endpoint.port}"] if has_one_port and new.endpoint in without_port else []
-        if got := got + model.shared:
-            yield note("follows-pool", f"{new.endpoint} gets {', '.join(got)} of the other servers", where)
-        if not has_one_port and new.endpoint in without_port:
-            ports = ", ".join(map(str, model.ports))
-            summary = f"{new.endpoint} gets the port of its service, but the other servers have {ports}"
-            yield warning("differs-from-pool", summary, where, "if it has another, name that in the list")
-        if model.differing:
-            summary = (
-                f"{new.endpoint} does not get what only single servers have: {', '.join(model.differing)}"
-            )
-            yield warning("differs-from-pool", summary, where, "give it what it needs with `set`")
-        yield from _same_host_names(new, where, host_names, model.endpoint)
-
     for server in servers:
         layout = node.layout
-        original = _exactly(layout, service, model.endpoint)[0]
-        virtual = original.service.head.endpoint
+        blocks = select_services(layout, service)
+        pool = Pool(layout, blocks)
+        model = pool.model(kept)
+        block = _exactly(layout, service, model.endpoint)[0].service
+        virtual = block.head.endpoint
+        has_one_port = len(model.ports) == 1
         endpoint = _endpoint(server, model.ports[0] if has_one_port else virtual.port if virtual else 0)
         if _exactly(layout, service, endpoint):  # the list names it twice
             continue
-        if endpoint.port and not parse_name(server).port:
-            without_port.add(endpoint)
-        node.apply(
-            list(_insert_copies(layout, original, endpoint, {}, with_main=True, without=model.omitted))
-        )
+        inherited = inherit(layout, model, endpoint, lambda _: True, marks_checks=False)
+        if inherited.obstacles:
+            raise EditError(
+                f"{layout.position(model.server.line.span)}: {inherited.obstacles[0]}: "
+                f"first add the new server with `add-server {server} --like {_exact_name(model.endpoint)}`"
+            )
+        gets_port = bool(endpoint.port and not parse_name(server).port)
+        remarks = partial(_of_listed_server, model, inherited, pool.own_host_names(model.endpoint), gets_port)
+        node.apply(list(_insert_new(layout, block, endpoint, inherited, model.server)))
         _remark_on(node, service, _exact_name(endpoint), remarks)
+
+
+def _of_listed_server(
+    model: Model,
+    inherited: Inheritance,
+    host_names: Sequence[str],
+    gets_port: bool,
+    new: ServerBlock,
+    where: Span,
+) -> Iterator[Diagnostic]:
+    has_one_port = len(model.ports) == 1
+    got = [*([f"the port {new.endpoint.port}"] if gets_port and has_one_port else []), *inherited.got]
+    other_ports = model.ports if gets_port and not has_one_port else []
+    advice = "name its port in the list, and give it what it needs with `set`"
+    yield from _like_the_others(new, where, got, other_ports, model.differing, advice)
+    yield from _same_host_names(new, where, host_names, model.endpoint)
 
 
 def _exact_name(server: Endpoint) -> str:

@@ -21,9 +21,11 @@ from typing import Final
 
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import VirtualServerGroup
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.editing.copies import copy_of
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
+from keepalive_py.editing.findings import note, warning
 from keepalive_py.editing.keyword_paths import misspelling_of
 from keepalive_py.editing.keywords import Settings, overridden_by, require_settings, set_in, watch_effect
 from keepalive_py.editing.layout import Layout
@@ -57,6 +59,8 @@ def add_service(
 ) -> None:
     """Add a service, and then apply its settings and servers.
 
+    A copy with servers of its own is another application, so it does not get the name of its original.
+
     If the service exists, nothing changes. It must then have these settings and servers, or the edit is
     refused.
     """
@@ -69,7 +73,9 @@ def add_service(
         protocol = None  # the mark alone identifies such a service
     elif protocol is None:
         protocol = Protocol.TCP if original is None else original.vs.protocol
+    drops_name = bool(original and original.vs.name and servers) and "name" not in settings
     if existing := _find(layout, head, protocol):
+        drops_name = drops_name and not existing[0].vs.name
         require_settings(layout, existing[0].scope, settings)
         for server in servers:
             if not find_servers(existing, server):
@@ -94,10 +100,39 @@ def add_service(
         layout = node.layout
         node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
     name = name_of(_find(node.layout, head, protocol)[0])
+    if drops_name:
+        _drop_name(node, head, protocol, is_new=not existing)
     if servers:
         replace_servers(node, name, servers, like_first=True)
     for path in settings:
         watch_effect(node, path, name, None)
+
+
+def _drop_name(node: Node, head: Service, protocol: Protocol | None, *, is_new: bool) -> None:
+    layout = node.layout
+    splices = []
+    for block in _find(layout, head, protocol):
+        scope = block.scope
+        splices += [layout.remove(line) for entry in scope.main for line in entry.named("name")]
+        splices += [
+            scope.remove_from_side(layout, line) for each in scope.side for line in each.named("name")
+        ]
+    node.apply(splices)
+
+    def remark(final: Layout) -> Iterator[Diagnostic]:
+        for block in _find(final, head, protocol)[:1]:
+            where = final.place(block.scope.first.line.span)
+            if not block.vs.name:
+                summary = "the copy has its own servers, so it does not get the `name` of its original"
+                yield note("no-name", summary, where, "give it one with `set name`")
+            elif any(entry.named("name") for entry in block.scope.shared):
+                summary = f"the copy shares a block with its original, and so the name `{block.vs.name}`"
+                yield warning(
+                    "shares-name", summary, where, "write `protocol` in that block of the side file"
+                )
+
+    if is_new:
+        node.remarks.append(remark)
 
 
 def _fit_side_servers(node: Node, head: Service, protocol: Protocol | None) -> None:
@@ -166,7 +201,7 @@ def _find_original(
         if _find(layout, head, protocol):
             return None
         raise
-    # A copy keeps the original's `name`, so in a repeated request `like` also selects the copy. Leave it out.
+    # A copy may keep the original's `name`, so in a repeated request `like` also selects it. Leave it out.
     others = [service for service in selected if not _matches(service, head, protocol)]
     copy_exists = len(others) < len(selected)
     if len(others) > 1 and not copy_exists:  # an ambiguous `like` does no harm if nothing is to be copied

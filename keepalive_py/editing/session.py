@@ -25,8 +25,9 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.absences import changes_by_absence
 from keepalive_py.daemon.reload.checkout import adapt_to_checkout
-from keepalive_py.daemon.reload.loading import SECURITY, apply_options_and_vet, map_to_template, node_of
+from keepalive_py.daemon.reload.loading import apply_options_and_vet, map_to_template, node_of
 from keepalive_py.editing.document import Splice, spliced
 from keepalive_py.editing.errors import EditError, NodesDisagree, UnknownTarget
 from keepalive_py.editing.findings import new_findings, of_links, of_text_only, of_unread_parts
@@ -42,6 +43,8 @@ from keepalive_py.sources.checkout import CheckoutFiles, is_installed
 from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["Node", "Session"]
+
+EMPTIED: Final = ("no-real-server", "empty-group", "no-vip")  # the codes of diagnostics
 
 # Written in place of a file that an edit has emptied, because a reload takes a blank file for an accident.
 EMPTY_FILE: Final = b"# This file is empty on purpose.\n"
@@ -396,24 +399,23 @@ def _first_changed_line(old: Content, new: bytes) -> int:
 
 
 def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
-    """Yield the errors that the edit has introduced.
+    """Yield the errors that the edit has introduced, and for which a reload would be refused.
 
-    These are the settings that would newly be ignored, for which a reload is refused, and the new
-    errors of `keepalived -t`. An error with the same text as an old one is tolerated, because a copied block
-    repeats the harmless errors of its original.
+    These are the settings that would newly be ignored, and missing lines whose default changes a service.
+    An edit is also refused if it empties a service, a group or an instance. A reload takes that as a wish to
+    remove it, but whoever removes one server has not asked for the end of its service.
     """
     if after.config is None:
         yield from errors_of({"": after})
         return
-    ignored_settings = new_losses(before.diagnostics, after.diagnostics)
-    yield from ignored_settings
+    yield from new_losses(before.diagnostics, after.diagnostics)
+    new = list(new_diagnostics(before.diagnostics, after.diagnostics))
     known = {(diagnostic.code, diagnostic.summary) for diagnostic in before.diagnostics}
-    for diagnostic in new_diagnostics(before.diagnostics, after.diagnostics):
-        if (
-            diagnostic.exit_class  # None if keepalived would not report it
-            and diagnostic.code != SECURITY  # only advice; adding the first script always causes it
-            and not diagnostic.omitted  # the closing "and N more"
-            and not diagnostic.is_loss  # handled above
-            and (diagnostic.code, diagnostic.summary) not in known
-        ):
+    for diagnostic in new:
+        is_emptied = diagnostic.code in EMPTIED and diagnostic.exit_class and not diagnostic.is_loss
+        # A copied block repeats the errors of its original.
+        if is_emptied and (diagnostic.code, diagnostic.summary) not in known:
             yield diagnostic
+    defaults = [diagnostic for diagnostic in new if diagnostic.code == "default-used"]
+    if defaults and before.config is not None and any(changes_by_absence(before.config, after.config, {})):
+        yield from defaults

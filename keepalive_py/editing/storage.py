@@ -122,7 +122,8 @@ def _replace(path: str, content: bytes, model: str) -> None:
     status = os.stat(model)
     # The rename that replaces a file needs only the directory's permission. Respect a read-only file anyway.
     if path == model and not os.access(path, os.W_OK):
-        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+        number = errno.EROFS if os.statvfs(path).f_flag & os.ST_RDONLY else errno.EACCES
+        raise OSError(number, os.strerror(number), path)
     write_atomic(
         path,
         content,
@@ -137,6 +138,8 @@ def _remedy(error: OSError) -> str:
     if (error.strerror or "").startswith(OWNER_NOT_KEPT):
         command = f"chown {os.geteuid()}:{os.getegid()} {shlex.quote(error.filename)}"
         return f". Edit it as root, or have root run `{command}`"
+    if error.errno == errno.EROFS:
+        return ". Edit the file from which it is mounted, such as the ConfigMap, or a copy with -f"
     if error.errno == errno.EBUSY:
         return ". A file that is mounted alone cannot be replaced: mount its directory instead"
     return ""

@@ -97,7 +97,8 @@ class Editor:
         settings: Mapping[str, Value] | None = None,
     ) -> bool:
         """Add a real server to `service`, or as a copy of the server `like` to each service that has
-        `like`. Without `like`, it gets the port and the checks that all other servers of the service share.
+        `like`. Without `like`, it gets the port and the lines that all other servers of the service share,
+        such as their weight and their checks.
         """
         return add_server_for_all_nodes(self._session, server, service, like, settings or {})
 
@@ -113,7 +114,8 @@ class Editor:
         servers: Sequence[str] = (),
         settings: Mapping[str, Value] | None = None,
     ) -> bool:
-        """Add a virtual server, or a copy of the service `like`. `servers` replace those of the copy."""
+        """Add a virtual server, or a copy of the service `like`. `servers` replace those of the copy, which
+        then gets no name unless `settings` has one."""
         if isinstance(servers, str):
             raise TypeError("`servers` is a list of real servers")
         return self._session.apply(lambda node: add_service(node, service, like, servers, settings or {}))

@@ -7,7 +7,8 @@ includes, one-line blocks, comments, no last line end), and makes one edit. Then
 - each file differs in one stretch, which is an insertion, a deletion, or within one line;
 - the same edit changes nothing a second time;
 - the removal of an addition restores the bytes;
-- keepalived (KEEPALIVED, or the one on the PATH) accepts the result if it accepted the input.
+- keepalived (KEEPALIVED, or the one on the PATH) accepts the result if it accepted the input, unless the
+  edit has warned that `-t` fails.
 
 Two of five seeds edit VRRP and lists instead (`edits_vrrp`), up to three times. keepalived's dump of the
 result must equal that of a file generated with the changes. That needs the right to create namespaces.
@@ -41,6 +42,7 @@ from pathlib import Path
 
 import config_corpus
 
+from keepalive_py.editing.findings import FAILS_TEST
 from keepalive_py.library import Change, ConfigError, Configuration, EditError, Editor, diff, load
 from lab import edits_vrrp
 from lab.edits_dump import blocks_of, dump_of
@@ -244,15 +246,15 @@ def add_server(service, server, rng):
     def holds(configuration):
         new = server_in(configuration, service, NEW_SERVER, server.port)
         if like is None:
-            pool = [
-                [check.kind for check in each.checks] for each in service.real_servers if not each.is_backup
-            ]
-            kinds = [check.kind for check in new.checks]
-            asks_another = {each.settings.get("connect_ip") for each in new.checks} & {
-                each.address for each in service.real_servers
-            }
-            follows_pool = all(sorted(each) == sorted(kinds) for each in pool) and not asks_another
-            return (follows_pool or not kinds) and weight in (None, new.weight)
+            others = [each for each in service.real_servers if not each.is_backup]
+            pool = [each for each in others if each.weight] or others
+            kinds = Counter(check.kind for check in new.checks)
+            is_shared = all(kinds <= Counter(check.kind for check in each.checks) for each in pool)
+            asked = {each.settings.get("connect_ip") for each in new.checks}
+            asks_another = asked & {each.address for each in pool}
+            weights = {weight} if weight else {each.weight for each in pool}
+            has_weight = len(weights) > 1 or weights <= {0, new.weight}
+            return (is_shared or not kinds) and not asks_another and has_weight
         kinds = [[each.kind for each in one.checks] for one in (new, server)]
         asks_original = any(each.settings.get("connect_ip") == server.address for each in new.checks)
         return new.weight == (weight or server.weight) and kinds[0] == kinds[1] and not asks_original
@@ -574,6 +576,7 @@ def play(seed: int, directory: Path) -> list[str]:
         editor = Editor(main)
         edit.make(editor)
         predicted = editor.changes()
+        fails_test = any(FAILS_TEST in finding.notes for finding in editor.findings())
         editor.save()
     except EditError as error:
         if kind == "plain" and not edit.may_be_refused:
@@ -590,7 +593,9 @@ def play(seed: int, directory: Path) -> list[str]:
         assert_shape(edit, content, after[name], kind == "plain")
     assert not edit.make(Editor(main)), f"{edit.name} changes the files again"
     counts = ["edits", edit.name]
-    if was_accepted:
+    if fails_test:
+        counts.append("warned that -t fails")
+    elif was_accepted:
         assert is_accepted(main), f"keepalived refuses the result of {edit.name}"
         counts.append("accepted by keepalived")
     has_fixed_quorum = any(change.keyword == "quorum" for change in changes)  # its undo would add an error

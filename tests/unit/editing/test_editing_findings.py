@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from lab import edits
+from lab import edits, needs
 
 from keepalive_py.cli import ctl
 from keepalive_py.editing import layout, lock, storage
@@ -63,7 +63,89 @@ def servers():
     return {f"{each.address}:{each.port}": [check.kind for check in each.checks] for each in found}
 
 
+def unindented():
+    return "".join(line.lstrip(" ") for line in MAIN.read_text().splitlines(True))
+
+
 # A new server and its pool
+
+OWN_HOST = "TCP_CHECK {\nconnect_ip 10.0.0.%d\nconnect_port %d\n}\n"
+
+
+@pytest.mark.parametrize(
+    ("bodies", "server", "body", "said"),
+    [
+        (["weight 100\n" + TCP] * 2, "10.0.0.9", "weight 100\n" + TCP, "the weight 100 and the check"),
+        (["weight 100\n", "weight 100\n", "weight 0\n"], "10.0.0.9", "weight 100\n", "the weight 100"),
+        (["weight 0\n" + TCP] * 2, "10.0.0.9", TCP, "single servers have: weight"),
+        (["weight 100\n", "weight 50\n"], "10.0.0.9", "", "single servers have: weight"),
+        (["uthreshold 9\n"] * 2, "10.0.0.9", "uthreshold 9\n", "the `uthreshold`"),
+        ([OWN_HOST % (n, 8080) for n in (1, 2)], "10.0.0.9", OWN_HOST % (9, 8080), "the check TCP_CHECK"),
+        ([OWN_HOST % (n, 8080) for n in (1, 2)], "10.0.0.9:81", OWN_HOST % (9, 81), "the check TCP_CHECK"),
+    ],
+)
+def test_both_commands_make_a_server_like_the_others_in_the_same_way(run, bodies, server, body, said):
+    present = [f"10.0.0.{n + 1}" for n in range(len(bodies))]
+    for words in (("add-server", server), ("set", "real_server", *present, server)):
+        MAIN.write_text(pool(*bodies))
+        status, text = run(*words, "--service", SHOP)
+        assert (status, said in text) == (0, True), text
+        assert unindented().replace(" # from the pool", "").endswith(f" {{\n{body}}}\n}}\n")
+        assert ("# from the pool" in unindented()) == ("CHECK" in body and words[0] == "add-server")
+
+
+def test_a_weight_that_is_given_replaces_that_of_the_pool(run):
+    MAIN.write_text(pool(*["weight 100\n" + TCP] * 2))
+    assert "100" not in run("add-server", "10.0.0.9", "--service", SHOP, "--set", "weight", "1")[1]
+    assert [each.weight for each in load(MAIN).virtual_server(SHOP).real_servers] == [100, 100, 1]
+
+
+def test_the_lines_of_a_loop_get_the_new_address():
+    server = "real_server 10.0.0.$N 8080 { weight 7 }"
+    block = "$SERVER=\nreal_server 10.0.0.$N 8080 {\nweight 7\nTCP_CHECK {\nconnect_ip 10.0.0.$N\n}\n}"
+    check = block.replace("\n", "\\\n") + "\n"
+    for text in (pool(more=f"~SEQ(N, 1, 2) {server}\n"), check + pool(more="~SEQ(N, 1, 2) $SERVER\n")):
+        MAIN.write_text(text)
+        findings("add_server", "10.0.0.9", service=SHOP)
+        assert load(MAIN).virtual_server(SHOP).real_servers[-1].weight == 7
+    assert "connect_ip 10.0.0.9" in MAIN.read_text()
+
+
+def test_a_new_server_does_not_get_the_script_of_a_lone_one():
+    MAIN.write_text(pool('notify_down "/bin/true web1"\n' + TCP))
+    assert "notify_down" in findings("add_server", "10.0.0.9", service=SHOP)["differs-from-pool"].summary
+    assert (MAIN.read_text().count("web1"), servers()["10.0.0.9:8080"]) == (1, ["TCP_CHECK"])
+
+
+def test_nodes_that_see_different_weights_still_pass_the_check_on():
+    MAIN.write_text(pool(*["@lb1 weight 5\n@lb2 weight 6\n" + TCP] * 2))
+    assert "weight" in findings("add_server", "10.0.0.9", service=SHOP)["differs-from-pool"].summary
+    assert (MAIN.read_text().count("weight"), MAIN.read_text().count("TCP_CHECK")) == (4, 3)
+
+
+@pytest.mark.parametrize("is_in_side_file", [False, True])
+@pytest.mark.parametrize(
+    ("words", "name"),
+    [
+        (("--server", "10.0.1.1"), None),
+        (("--server", "10.0.1.1", "--set", "name", "shop"), "shop"),
+        ((), "shop"),
+    ],
+)
+def test_a_copy_with_its_own_servers_gets_no_name_unless_one_is_given(run, is_in_side_file, words, name):
+    if is_in_side_file:
+        SIDE.write_text(SIDE_TEXT % "")
+    else:
+        MAIN.write_text(pool(TCP, TCP, more="name shop\n"))
+    add = ("add-service", "192.0.2.11:80", "--like", SHOP, *words)
+    status, text = run(*add)
+    assert (status, "no-name" in text) == (0, name is None), text
+    assert [each.name or None for each in load(MAIN).virtual_servers] == ["shop", name]
+    assert run(*add) == (0, "nothing to change\n")
+
+    status, text = run("set", "real_server", "10.0.0.1", "--service", "shop")
+    assert (status, "`shop` selects 2 services" in text) == (0, name is not None), text
+    assert ("10.0.1.1" in MAIN.read_text()) == (name is None)
 
 
 def test_a_new_server_follows_its_pool(run):
@@ -83,9 +165,7 @@ def test_a_new_server_follows_its_pool(run):
 @pytest.mark.parametrize(
     "text",
     [
-        pool(
-            "weight 2\nvirtualhost a.test\n" + HTTP, HTTP.replace("\n", " # x\n") + 'virtualhost "a.test"\n'
-        ),
+        pool("virtualhost a.test\n" + HTTP, HTTP.replace("\n", " # x\n") + 'virtualhost "a.test"\n'),
         pool("include check.conf\n", "include check.conf\n"),
         "$CHECK=HTTP_GET { url { path /a } }\n" + pool(*["virtualhost a.test\n$CHECK\n"] * 2),
     ],
@@ -110,9 +190,7 @@ def test_checks_of_the_side_file_stay_there():
     [
         (pool(TCP, HTTP), "10.0.0.9", "10.0.0.9:8080"),
         (pool(TCP, ""), "10.0.0.9", "10.0.0.9:8080"),
-        (pool(*(f"TCP_CHECK {{\nconnect_ip 10.0.0.{n}\n}}\n" for n in (1, 2))), "10.0.0.9", "10.0.0.9:8080"),
         (pool(*["TCP_CHECK {\nconnect_ip 10.0.0.1\n}\n"] * 2), "10.0.0.9", "10.0.0.9:8080"),
-        (pool(*["TCP_CHECK {\nconnect_port 8080\n}\n"] * 2), "10.0.0.9:81", "10.0.0.9:81"),
         (pool(MISC), "10.0.0.9", "10.0.0.9:8080"),
         (pool(OTHER_HOST), "10.0.0.9", "10.0.0.9:8080"),
         (pool("SMTP_CHECK {\nhost {\nconnect_ip 172.16.0.1\n}\n}\n"), "10.0.0.9", "10.0.0.9:8080"),
@@ -248,7 +326,7 @@ def test_what_stays_of_an_inherited_check_is_named(check, kept):
 def test_a_new_server_of_a_list_gets_what_the_staying_ones_share(bodies, staying, body, differing):
     MAIN.write_text(pool(*bodies))
     found = findings("set", "real_server", [f"10.0.0.{n}" for n in (*staying, 9)], service=SHOP)
-    assert f"real_server 10.0.0.9 8080 {{\n{body}}}\n" in MAIN.read_text()
+    assert f"real_server 10.0.0.9 8080 {{\n{body}}}\n" in unindented()
     assert "gets the port 8080" in found["follows-pool"].summary
     assert (
         found["differs-from-pool"].summary.partition(": ")[2] if differing else found.get("differs-from-pool")
@@ -477,6 +555,37 @@ def test_an_owner_that_cannot_be_kept_is_named(monkeypatch):
     monkeypatch.setattr(os, "fchown", deny)
     with pytest.raises(EditError, match=r"owner and group cannot be kept \(user 1234, group 4321.*`chown "):
         findings("set", "weight", 5, server="10.0.0.1")
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("add", "vrrp_instance web/virtual_routes", "10.9.0.0/24", "via", "10.3.0.200"),
+        ("set", "quorum", "5", "--service", SHOP),
+        ("unset", "lb_kind", "--service", SHOP),
+    ],
+)
+def test_an_edit_accepts_what_a_reload_accepts(run, words):
+    MAIN.write_text(VRRP + pool(TCP, TCP))
+    status, text = run(*words)
+    assert (status, MAIN.read_text() == VRRP + pool(TCP, TCP)) == (0, False), text
+    assert "`-t` fails" in text or ctl.main(["config", "check", str(MAIN)]) == 0, text
+
+
+def test_an_edit_does_not_drop_a_line_whose_default_changes_the_service(run):
+    MAIN.write_text(pool(TCP, TCP, ports=(80, 80)).replace("NAT", "DR"))
+    status, text = run("unset", "lb_kind", "--service", SHOP)
+    assert (status, "no lb_kind is set" in text) == (1, True), text
+
+
+@pytest.mark.needs("unshare", needs.NAMESPACES)
+def test_an_edit_on_a_read_only_mount_says_so():
+    script = (
+        'mount --bind . . && mount -o remount,bind,ro "$PWD" && cd "$PWD" && '
+        f"{sys.executable} -m keepalive_py.cli.ctl config remove-server 10.0.0.1 -f {MAIN}"
+    )
+    done = subprocess.run(["unshare", "-rm", "sh", "-c", script], capture_output=True, text=True, check=False)
+    assert (done.returncode, "Read-only file system" in done.stderr) == (1, True), done
 
 
 # Interruptions, and edits at the same time
