@@ -44,7 +44,7 @@ try:
 except ImportError:  # Python was built without it
     lzma = None  # type: ignore[assignment]
 
-__all__ = ["Loader", "read_module_file"]
+__all__ = ["Loader", "read_module_file", "refuse_file_of_another_module"]
 
 MODPROBE_TIMEOUT: Final = 30.0  # seconds for modprobe
 BUILD_TIMEOUT: Final = 600.0  # seconds for dkms, which compiles
@@ -70,6 +70,7 @@ class Loader:
             return self._load_program(module)
         present = kernel.loaded_module(module.name)
         if present is not None and reload:
+            refuse_file_of_another_module(module)  # while the present one still works
             self.unload(module)
             present = None
         if present is not None:
@@ -149,10 +150,7 @@ class Loader:
 
     def _from_file(self, module: ToaModule, path: str) -> None:
         content, info = read_module_file(module.name, path)
-        if info.name and info.name.replace("-", "_") != module.name:
-            raise ModuleRefused(
-                module.name, f"{path} holds the module {info.name}", f"configure it as `module {info.name}`"
-            )
+        _require_name(module, path, info)
         unknown = unknown_parameter(module.name, info, module.parameters)
         if unknown is not None:
             raise unknown
@@ -172,6 +170,7 @@ class Loader:
             # modprobe has found the graphics module `ttm`, which has the same name as one of ours.
             if "drm" in info.depends:
                 raise _name_is_taken(module.name)
+            _require_name(module, f"the file that `modprobe {name}` loads", info)
             unknown = unknown_parameter(module.name, info, module.parameters)
             if unknown is not None:
                 raise unknown
@@ -190,9 +189,9 @@ class Loader:
                 f"build it against the headers of {release}, put it into /lib/modules/{release}/extra and "
                 "run `depmod -a`; or name its file (`source file PATH`) or its package (`source dkms NAME`)",
             )  # fmt: skip
-        files = INSMOD.findall(result.stdout)
+        # modprobe lists the dependencies first, and the module itself last, unless a command installs that.
+        files = INSMOD.findall(result.stdout.strip().rpartition("\n")[2])
         try:
-            # modprobe lists the dependencies first, and the module itself last.
             return read_module_file(module, files[-1])[1] if files else None
         except ModuleRefused:
             return None
@@ -235,6 +234,26 @@ class Loader:
             raise ModuleRefused(module, f"there is no {command[0]} here", f"install {package}") from None
         except (OSError, subprocess.TimeoutExpired) as error:
             raise ModuleRefused(module, f"{command[0]}: {error}") from None
+
+
+def refuse_file_of_another_module(module: ToaModule) -> None:
+    """Raise ModuleRefused if `source file` holds another module. A file that cannot be read is accepted,
+    because it may not exist yet, as while an image is built."""
+    source = module.module_source
+    if source.kind is not SourceKind.FILE:
+        return
+    try:
+        _, info = read_module_file(module.name, source.name)
+    except ModuleRefused:
+        return
+    _require_name(module, source.name, info)
+
+
+def _require_name(module: ToaModule, file: str, info: ModInfo) -> None:
+    if info.name and info.name.replace("-", "_") != module.name:
+        raise ModuleRefused(
+            module.name, f"{file} holds the module {info.name}", f"configure it as `module {info.name}`"
+        )
 
 
 def _name_is_taken(name: str) -> ModuleRefused:

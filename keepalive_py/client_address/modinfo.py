@@ -2,10 +2,14 @@
 
 A .ko file is an ELF object. Its section `.modinfo` has `name=value` strings, as modinfo(8) shows them. A
 signature follows the ELF object and ends with a fixed line (module-signing in the kernel's documentation).
+
+Before Linux 4.13, `.modinfo` has no `name`. The name is then only in the module's `struct module`.
 """
 
 from __future__ import annotations
 
+import contextlib
+import re
 import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
@@ -69,7 +73,7 @@ def parse(content: bytes) -> ModInfo:
 
     parameters = {value.partition(":")[0] for value in fields.get("parmtype", [])}
     return ModInfo(
-        first("name"),
+        first("name") or _name_in_struct(content),
         first("vermagic"),
         first("version"),
         first("srcversion"),
@@ -80,6 +84,17 @@ def parse(content: bytes) -> ModInfo:
     )
 
 
+def _name_in_struct(content: bytes) -> str:
+    """Return the name in `struct module`, or "". It follows the state and two pointers, and ends at a NUL."""
+    with contextlib.suppress(WireError):
+        this_module = _section(content, b".gnu.linkonce.this_module")
+        pointer_size = struct.calcsize("<" + LAYOUTS[content[EI_CLASS]].offset_format)
+        name = this_module[3 * pointer_size :].partition(b"\0")[0].decode("ascii", "replace")
+        if re.fullmatch(r"[\w-]{1,60}", name):
+            return name
+    return ""
+
+
 def _section(content: bytes, section: bytes) -> bytes:
     try:
         for name, offset, size in _sections(content):
@@ -87,7 +102,7 @@ def _section(content: bytes, section: bytes) -> bytes:
                 return content[offset : offset + size]
     except (struct.error, KeyError, IndexError, ValueError, OverflowError):
         raise WireError("no kernel module: its ELF headers are damaged") from None
-    raise WireError("no kernel module: no section .modinfo")
+    raise WireError(f"no kernel module: no section {section.decode()}")
 
 
 def _sections(content: bytes) -> Iterator[tuple[bytes, int, int]]:

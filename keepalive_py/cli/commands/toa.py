@@ -24,7 +24,7 @@ from keepalive_py.client_address import persistence
 from keepalive_py.client_address.flavours import Wanted, wanted
 from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs
-from keepalive_py.client_address.loading import Loader
+from keepalive_py.client_address.loading import Loader, refuse_file_of_another_module
 from keepalive_py.client_address.state import ModuleState, inspect
 from keepalive_py.client_address.verdict import ModuleOutcome
 from keepalive_py.client_address.verify import verify
@@ -308,6 +308,8 @@ def persist(args: argparse.Namespace) -> int:
         unload = _same_command("unload", args, args.modules or dropped)
         print_error(f"A loaded module stays until the next boot, or until `{unload}`.")
     elif kernel_modules:
+        for module in kernel_modules:
+            refuse_file_of_another_module(module)
         _write(kernel_modules, etc)
         load = _same_command("load", args, args.modules)
         print_error(f"This loads no module before the next boot; `{load}` does.")
