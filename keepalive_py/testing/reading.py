@@ -88,7 +88,6 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
         text = _explain(ready, serious_losses, checkout)
         raise ConfigError(f"{text}\nThe daemon would start with this loss; `strict=False` accepts it.")
     if strict:
-        warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
         warn("a part of the configuration is lost", map(log.diagnostic_line, ready.losses))
     return ready
 

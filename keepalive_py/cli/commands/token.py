@@ -54,7 +54,9 @@ def run(args: argparse.Namespace) -> int:
     token = secrets.token_urlsafe(32)
     services = f" {SERVICES_PREFIX}{','.join(args.service)}" if args.service else ""
     print(f"{args.name} {args.role} {DIGEST_PREFIX}{hashlib.sha256(token.encode()).hexdigest()}{services}")
-    print("the token works once its line is in the tokens file, and the daemon has reloaded", file=sys.stderr)
+    if sys.stderr is not None and sys.stderr.isatty():  # a script may read the token from there
+        note = "the token works once its line is in the tokens file, and the daemon has reloaded"
+        print(note, file=sys.stderr)
     print(f"token of {args.name}: {token}", file=sys.stderr)
     return 0
 

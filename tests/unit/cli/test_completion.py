@@ -83,3 +83,10 @@ def test_the_manual_page_has_the_exit_statuses_of_the_reference():
     page = runpy.run_path(str(root / "packaging/manual.py"))["daemon_page"]().partition(".SH EXIT STATUS")[2]
     section = (root / "docs/commands.md").read_text().partition("### Exit statuses of the daemon")[2]
     assert re.findall(r"(?m)^\.B (\d+)", page) == re.findall(r"(?m)^\| (\d+)", section) != []
+
+
+def test_a_keyword_that_many_blocks_share_is_explained_once(capsys):
+    assert main(["config", "keyword", "delay_loop"]) == 0
+    text = capsys.readouterr().out
+    assert text.count("Time from one check to the next. Inherits.") == 1
+    assert all(block in text for block in ("in virtual_server\n", "in real_server, ", "TCP_CHECK, HTTP_GET"))

@@ -66,6 +66,14 @@ def test_bytes_that_are_no_text(tmp_path: Path) -> None:
         read_tokens(str(path))
 
 
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_only_a_terminal_gets_a_note_beside_the_token(is_terminal, capsys, monkeypatch):
+    monkeypatch.setattr("sys.stderr.isatty", lambda: is_terminal)
+    assert main(["token", "grafana"]) == 0
+    *notes, last = capsys.readouterr().err.splitlines()
+    assert (len(notes), last.rpartition(" ")[0]) == (is_terminal, "token of grafana:")
+
+
 def test_a_new_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["token", "grafana", "--role", "operator"]) == 0
     said = capsys.readouterr()

@@ -76,13 +76,14 @@ async def test_each_node_renders_a_text_with_its_name(mock_pair):
     assert [(await each.table())[WEB] for each in pair] == [{"10.0.0.1:80": 2}, {"10.0.0.1:80": 3}]
 
 
+@pytest.mark.filterwarnings("error::keepalive_py.testing.KitWarning")  # as in the guide's pytest.ini
 async def test_only_a_loss_is_refused(mock_daemon):
-    harmless = service().replace("lb_kind NAT", "nat_mask 255.0.0.0")
-    with pytest.warns(KitWarning, match="nat_mask"):
-        await mock_daemon(harmless)
+    old_check = "HTTP_GET {\nurl {\npath /\n}\nnb_get_retry 3\n}"
+    harmless = service(more=old_check).replace("lb_kind NAT", "nat_mask 255.0.0.0")
+    await mock_daemon(harmless)
     with pytest.raises(ConfigError, match="nat_mask"):
         await mock_daemon(harmless, options=Options(strict=True))
-    with pytest.warns(KitWarning, match="is lost"):
+    with pytest.raises(KitWarning, match="is lost"):
         await mock_daemon(service().replace("192.0.2.10 80", "group missing"))
     with pytest.raises(ConfigError, match="wieght"):
         await mock_daemon(service(more="@b wieght 3"), config_id="b")

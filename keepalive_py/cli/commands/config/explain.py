@@ -20,6 +20,7 @@ from keepalive_py.cli.commands import Command, examples, json_argument, no_argum
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
 from keepalive_py.cli.keyword_details import details_of
 from keepalive_py.cli.output import print_diagnostics
+from keepalive_py.cli.terminal import MESSAGE_WIDTH
 from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.spelling import nearest
@@ -193,10 +194,14 @@ def keyword(args: argparse.Namespace) -> int:
         hint = f": did you mean `{suggestion}`?" if suggestion else ""
         print(f"keepalive-ctl: `{args.keyword}` is not a keyword{hint}", file=sys.stderr)
         return 1
+    titles_by_entry: dict[tuple[str, ...], list[str]] = {}
     for title, declaration in blocks.items():
-        names, value, unit, default, since, meaning, status = row(declaration)
-        print(f"{names} in {title}\n    {meaning}")
+        *entry, status = row(declaration)
         here = status if declaration.no_effect_reason else ""  # says that it has no effect in keepalive_py
+        titles_by_entry.setdefault((*entry, here), []).append(title)
+    for (names, value, unit, default, since, meaning, here), titles in titles_by_entry.items():
+        print(textwrap.fill(f"{names} in {', '.join(titles)}", MESSAGE_WIDTH, subsequent_indent="  "))
+        print(f"    {meaning}")
         facts = {"value": value, "unit": unit, "default": default, "since": since, "here": here}
         for name, text in facts.items():
             if text not in ("", "–"):
