@@ -320,6 +320,12 @@ def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[t
                 yield change, rule_name(base.table, chain, rule.handle)
 
 
+def translating_rule(ruleset: Ruleset, packet: Packet) -> str:
+    """Return the name of a rule that may translate the destination of a packet that arrives, or ""."""
+    changes = possible_changes(ruleset, Hook.PREROUTING, packet)
+    return next((name for change, name in changes if change is Change.DNAT), "")
+
+
 def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChain]:
     families = (nft.NFPROTO_INET, nft.NFPROTO[packet.family])
     return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)

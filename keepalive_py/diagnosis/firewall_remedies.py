@@ -2,7 +2,7 @@
 
 A command opens the firewall no further than it has to. Its rule matches only the packets of the service, and
 goes behind the operator's rules that deny some clients, on the way that the packets take to their drop.
-Where no place is certainly safe, the remedy has no command.
+Where no place is certainly safe, or a program generates the rules, the remedy has no command.
 
 A *way* is a list of `Place`s: each jump or goto from which the packet has not come back, beginning in the
 base chain, and then the place where it ends. That is a drop, or a return or an end that leads to the policy.
@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions, later_choice
+from keepalive_py.diagnosis.firewall_programs import advice_for_program
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
 from keepalive_py.kernel.codecs.nft_trace import Event
 from keepalive_py.kernel.codecs.nftables import ACCEPT, GOTO, JUMP, RETURN
@@ -25,6 +26,7 @@ from keepalive_py.plan.table import ServiceKey
 
 IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 IPTABLES_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4, NFPROTO_IPV6
+SAVE: Final = "and save the rule"  # or a reload of the firewall, or a boot, loses it
 
 Decisions = dict[str, list[Decision]]  # by chain
 
@@ -137,6 +139,8 @@ def accepting_remedy(
     dropped that packet on purpose. The first command then admits only this client.
     """
     chains = [place.chain for place in way]
+    if advice := advice_for_program(ruleset, table, chains, packet, meets_policy=not way[-1].handle):
+        return advice
     by_chain = decisions(ruleset, table, chains, packet)
     place = _place_to_accept(by_chain, way)
     for_all = _command(ruleset, table, place, match)
@@ -150,8 +154,8 @@ def accepting_remedy(
             for_client = _command(ruleset, table, place, _of_client(match, packet, client))
             remedy = f"the firewall admits only some clients; to admit {client}, run `{for_client}`"
             if is_denied or skipped or later:
-                return remedy
-            return f"{remedy}; or, if the service is public, run `{for_all}`"
+                return f"{remedy}, {SAVE}"
+            return f"{remedy}; or, if the service is public, run `{for_all}`, {SAVE}"
     if later:
         return f"exempt the service from this drop without accepting it, because {later} chooses clients"
     if skipped:
@@ -159,7 +163,7 @@ def accepting_remedy(
             f"accept the service in the chain {skipped}, behind its rules that deny clients; "
             "first check which other clients are sent to that chain"
         )
-    return for_all
+    return f"{for_all}  # {SAVE}"
 
 
 def _passable_places(by_chain: Decisions, way: Sequence[Place]) -> list[Place]:
@@ -258,7 +262,5 @@ def _ip(family: Family) -> str:
 
 
 def _is_of_iptables(table: Table, chain: str) -> bool:
-    """Guess whether iptables-nft manages a chain: it is in a standard table, and not named in lower case, or
-    is one of ufw's."""
-    is_named_so = not chain.islower() or chain.startswith("ufw")
-    return table.name in IPTABLES and table.family in IPTABLES_FAMILIES and is_named_so
+    """Guess whether iptables-nft manages a chain: it is in a standard table, and not named in lower case."""
+    return table.name in IPTABLES and table.family in IPTABLES_FAMILIES and not chain.islower()

@@ -17,13 +17,24 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
-from keepalive_py.diagnosis.firewall import NEW, TO_LOCAL, Hook, Packet, Simulation, chains_at
+from keepalive_py.diagnosis.firewall import (
+    NEW,
+    TO_LOCAL,
+    Hook,
+    Packet,
+    Simulation,
+    chains_at,
+    decisions,
+    dropping,
+)
+from keepalive_py.diagnosis.firewall_programs import FIREWALLD
+from keepalive_py.diagnosis.host import ANY_CLIENT
 from keepalive_py.diagnosis.node_checks import PATCHED_PRIORITY, NodeChecks, dropped_from_outside
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import FeatureMissing
@@ -32,6 +43,7 @@ from keepalive_py.net import Family
 from keepalive_py.problem import Problem, Severity
 
 MAX_ATTEMPTS: Final = 1000  # for one service
+UNUSED_PORT: Final = 4  # unassigned by IANA
 # The kernel forwards no packet from these.
 MARTIAN_SOURCES: Final = {
     Family.INET: ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "255.255.255.255/32"),
@@ -68,7 +80,9 @@ class InputFilters:
         evidence = f"{denial.evidence}, but {self._checks.dataplane_label} does not pass `input`"
         # If the firewall closes this port to everybody on all addresses, the rule may never have been meant
         # for the service. That is only a warning.
-        is_critical = denial.is_certain and not self._is_port_closed_to_all(service)
+        is_critical = denial.is_certain and not (
+            self._is_port_closed_to_all(service) or self._is_port_unknown_to_firewalld(service)
+        )
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
         list_advice = "" if self._checks.has_fullnat_patches else ACCESS_LIST_ADVICE
         # `early_chain` names a chain that this dataplane's packets do pass.
@@ -81,6 +95,30 @@ class InputFilters:
     def _is_port_closed_to_all(self, service: Service) -> bool:
         to_any_address = replace(_at_input(self._request(service)), target=None)
         return bool(dropped_from_outside(self._checks.ruleset, self._checks.host, Hook.INPUT, to_any_address))
+
+    def _is_port_unknown_to_firewalld(self, service: Service) -> bool:
+        """Return whether only firewalld filters, no rule of it names the port, and a zone keeps it closed.
+
+        Other zones may admit everything, as `trusted` does for the link or the addresses of the servers.
+        """
+        ruleset = self._checks.ruleset
+        request = replace(_at_input(self._request(service)), target=None)
+        bases = [
+            base for base in chains_at(ruleset, Hook.INPUT, request) if ruleset.rules(base.table, base.name)
+        ]
+        to_unused_port = replace(request, target_port=UNUSED_PORT)
+        for base in bases:
+            if base.table.name != FIREWALLD:
+                return False
+            decide = partial(decisions, ruleset, base.table, [base.name])
+            if decide(request) != decide(to_unused_port):
+                return False
+        from_outside = replace(request, source=ANY_CLIENT[service.key.family])
+        return any(
+            dropping(ruleset, Hook.INPUT, replace(from_outside, incoming=(link.ifindex, link.name)))
+            for link in self._checks.host.links.values()
+            if link.is_up
+        )
 
     def _request(self, service: Service) -> Packet:
         return replace(self._checks.first_packet(service), state=NEW)

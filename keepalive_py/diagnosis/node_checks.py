@@ -35,7 +35,16 @@ from keepalive_py.dataplane.fullnat.sysctl import (
 )
 from keepalive_py.diagnosis.check_sources import CheckSources
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp, vrrp_problem
-from keepalive_py.diagnosis.firewall import ESTABLISHED, INVALID, NEW, Drop, Hook, Packet, dropping
+from keepalive_py.diagnosis.firewall import (
+    ESTABLISHED,
+    INVALID,
+    NEW,
+    Drop,
+    Hook,
+    Packet,
+    dropping,
+    translating_rule,
+)
 from keepalive_py.diagnosis.firewall_remedies import (
     Match,
     accepting_remedy,
@@ -305,8 +314,10 @@ class NodeChecks:
         key = service.key
         request = self.first_packet(service)
         hooks = (Hook.PREROUTING, Hook.INPUT) if self.passes_input else (Hook.PREROUTING,)
+        # Unless a rule translates it, `ct status dnat accept` does not admit the request.
+        arriving = request if translating_rule(ruleset, request) else replace(request, status=0)
         for hook in hooks:
-            if drop := dropped_from_outside(ruleset, self.host, hook, request, self.priority):
+            if drop := dropped_from_outside(ruleset, self.host, hook, arriving, self.priority):
                 match = packets_like(request, key.fwmark)
                 yield firewall_problem(ruleset, drop, match, "the packets of clients", str(key))
                 return
@@ -360,6 +371,7 @@ class NodeChecks:
         answer = Packet(
             family=request.family, protocol=request.protocol, tcp_flags=SYN_ACK, source=endpoint.address,
             source_port=endpoint.port, incoming=link, state=request.state and state,
+            status=None if is_tracked else 0,  # without an entry, it is not `ct status dnat`
         )  # fmt: skip
         for hook in (Hook.PREROUTING, Hook.FORWARD):
             if drop := dropping(ruleset, hook, answer, IPVS_PRIORITY):

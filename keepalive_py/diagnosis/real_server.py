@@ -16,9 +16,9 @@ from typing import Final
 
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.fullnat.sysctl import link_setting
-from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, possible_changes
+from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, translating_rule
 from keepalive_py.diagnosis.firewall_remedies import packets_like
 from keepalive_py.diagnosis.host import ANY_CLIENT, sysctl_command
 from keepalive_py.diagnosis.network_remedies import ARP_REMEDY, hidden_address_command, routes_command
@@ -33,7 +33,6 @@ from keepalive_py.diagnosis.path_checks import tunnel_command, tunnel_device
 from keepalive_py.diagnosis.report import Finding, Outcome, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import Server
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.nft_rules import Change
 from keepalive_py.kernel.host_network import Host, Link
 from keepalive_py.kernel.listeners import LISTENING, listeners
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
@@ -187,8 +186,9 @@ def _firewall(host: Host, role: Role) -> tuple[Finding, str]:
                 target=None if target.address.is_unspecified else target.address,
                 state=None if ruleset.may_skip_tracking else NEW,
             )  # fmt: skip
-            changes = possible_changes(ruleset, Hook.PREROUTING, packet)
-            redirect = next((name for change, name in changes if change is Change.DNAT), "")
+            redirect = translating_rule(ruleset, packet)
+            if not redirect:
+                packet = replace(packet, status=0)  # so `ct status dnat accept` does not admit it
             hooks = (Hook.PREROUTING,) if redirect else (Hook.PREROUTING, Hook.INPUT)
             for hook in hooks:
                 if drop := dropped_from_outside(ruleset, host, hook, packet):

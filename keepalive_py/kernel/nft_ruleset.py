@@ -11,7 +11,7 @@ from typing import Final
 
 from keepalive_py.kernel.codecs import nftables as wire
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_DUMP
-from keepalive_py.kernel.codecs.nft_objects import SET_CONCATENATION, SET_INTERVAL, TABLE_DORMANT
+from keepalive_py.kernel.codecs.nft_objects import SET_CONCATENATION, SET_INTERVAL, TABLE_DORMANT, TABLE_OWNER
 from keepalive_py.kernel.codecs.nft_rules import (
     BaseChain,
     Change,
@@ -51,11 +51,11 @@ class KernelRuleset(NfTables):
 
     def _chains_of(self, family: int) -> Iterator[BaseChain]:
         """Yield the base chains of the tables that are neither ours nor dormant."""
-        tables = set()
+        tables = {}  # their flags
         for fields in self._list(wire.GET_TABLE, wire.TABLE_OF, family):
             name = text_of(fields["table"])
             if not number_in(fields, "flags") & TABLE_DORMANT and not name.startswith(PREFIX):
-                tables.add(name)
+                tables[name] = number_in(fields, "flags")
         if not tables:
             return
         for fields in self._list(wire.GET_CHAIN, wire.CHAIN, family):
@@ -69,6 +69,7 @@ class KernelRuleset(NfTables):
                     priority=int.from_bytes(hook["priority"], signed=True),
                     policy=number_in(fields, "policy") if "policy" in fields else wire.ACCEPT,
                     is_nat=text_of(fields["type"]) == "nat",
+                    is_owned=bool(tables[table] & TABLE_OWNER),
                 )
 
     @cached_property

@@ -74,6 +74,7 @@ class BaseChain(NamedTuple):
     priority: int
     policy: int
     is_nat: bool = False
+    is_owned: bool = False  # only the process that has made its table can change it
 
 
 class Rule(NamedTuple):
