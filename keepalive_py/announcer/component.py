@@ -24,7 +24,7 @@ from keepalive_py.announcer.policy import VISIBLE
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing_monitor import OpenClient
 from keepalive_py.announcer.service_status import ServiceSource
-from keepalive_py.announcer.task import AnnouncerTask
+from keepalive_py.announcer.task import NOT_PLACED, AnnouncerTask
 from keepalive_py.announcer.vip_addresses import DriftHandler
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.component import Component
@@ -173,10 +173,13 @@ class Announcer(Component):
                 should_be_exported = state in VISIBLE
                 # For any other address, `export` says whether the routing daemon still exports it.
                 export = None if should_be_exported else self.task.export_of(address)
+                # If the kernel could not be read, the address may be there, and guards must allow for that.
+                placed = self.task.addresses
+                is_missing = should_be_exported and placed.is_reading_current and address in placed.missing
                 yield HeldAddress(
                     address,
-                    AddressState(state.value),
-                    blocker=blocker,
+                    AddressState.UNFIT if is_missing else AddressState(state.value),
+                    blocker=blocker or (NOT_PLACED if is_missing else ""),
                     export=export,
                     is_undecided=self.task.vips.is_undecided(address),  # its services have no check results
                     # The routing daemon exports it to no peer, or does not answer.

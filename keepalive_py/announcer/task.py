@@ -29,7 +29,7 @@ from typing import Any, Final
 from keepalive_py.announcer.adoption import reserved_addresses, served_addresses
 from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.network_probe import AskHost, NetworkProbe
-from keepalive_py.announcer.policy import VISIBLE
+from keepalive_py.announcer.policy import VISIBLE, VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import route_of
 from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
@@ -54,6 +54,7 @@ from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 MAX_EVALUATION_INTERVAL: Final = 1.0  # seconds
 MIN_EVALUATION_INTERVAL: Final = 0.01
+NOT_PLACED: Final = "it is not on the interface from which it is announced"
 # A change of these keywords restarts the task, because it needs new interfaces, files or connections.
 FIXED_KEYWORDS: Final = (
     "interface",
@@ -296,22 +297,40 @@ class AnnouncerTask:
         )
         is_outdated = has_changed or self.addresses.needs_update
         # `addresses` must also learn each new address of the routing daemon, so that it leaves that alone.
+        missing = self.addresses.missing
         if is_outdated or not self.addresses.knows_router(router.own_addresses):
             await self.addresses.update(self.vips.announcement, router.own_addresses)
-        if has_changed:
+        if has_changed or self.addresses.missing != missing:
             self._announcement_changed.set()
             self._node.on_change()
             self.routing.poll_soon()
         await self._probe.follow(self.vips.probe_targets)
         await self._write_status(running=True)
 
+    def _vip_rows(self) -> dict[str, Any]:
+        """Return the status of the addresses. One that the kernel lacks is never shown as announced."""
+        rows = self.vips.status(self.routing.exports)
+        missing = rows.keys() & map(str, self.addresses.missing)
+        if not missing:
+            return rows
+        why = ": ".join(filter(None, (NOT_PLACED, self.addresses.error)))
+        return rows | {
+            name: rows[name] | {"state": VipState.NOT_ANNOUNCED.value, "why": why} for name in missing
+        }
+
+    def _local_rows(self) -> list[dict[str, Any]]:
+        rows = self.vips.local_status(self.routing.exports)
+        if self.addresses.lacks_local_routes:
+            return [row | {"state": VipState.NOT_ANNOUNCED.value} for row in rows]
+        return rows
+
     async def _write_status(self, *, running: bool) -> None:
         """Update the status, and write it to the file if it changed."""
         self.status = {
             "running": running,
-            "vips": self.vips.status(self.routing.exports),
+            "vips": self._vip_rows(),
             "new_services": self.vips.new_services.as_json(),
-            "local_routes": self.vips.local_status(self.routing.exports),
+            "local_routes": self._local_rows(),
             "uplinks": self.uplinks.status(),
             "drains": {name: asdict(drain) for name, drain in self.drains.active(time.time()).items()},
             **self.routing.status(),

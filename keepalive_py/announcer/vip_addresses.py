@@ -82,6 +82,10 @@ class VipAddresses:
         self.needs_update = True
         self.served: frozenset[Address] = frozenset()  # the addresses of all virtual servers
         self.error = ""  # of the last update
+        # The addresses that the last update wanted to announce, and that the last reading did not find.
+        self.missing: frozenset[Address] = frozenset()
+        self.is_reading_current = False  # otherwise that reading is older than the update, or there is none
+        self.lacks_local_routes = False  # their interface could not be set up
         self._kernel = kernel
         self._reporter = reporter
         self._drift = drift
@@ -163,21 +167,40 @@ class VipAddresses:
         self.needs_update = False
         positions = {address: POSITIONS[state] for address, state in announcement.vips.items()}
         repair = self._drift.repairs()
-        if announcement.has_local_routes:  # they are to be announced
-            await self._switch_local_routes(self._kernel.ensure_dummy)  # also sets the interface up
+        self.lacks_local_routes = False
+        if announcement.has_local_routes:  # they are to be announced; `ensure_dummy` sets the interface up
+            self.lacks_local_routes = not await self._switch_local_routes(self._kernel.ensure_dummy)
         try:
             if repair:
                 self._drift_log.log_restored(await self._kernel.run(self._placement.restore_interfaces))
             self._router_addresses.update(used_by_router)
             await self._move_addresses(positions, repair=repair)
+            self._note_missing(positions, is_reading_current=True)
         except (KeepaliveError, OSError) as error:
             self.needs_update = True
             self.error = str(error)
             self._reporter.warn_once("address_update_failed", f"Address update failed: {error}; retrying")
             with contextlib.suppress(KeepaliveError, OSError):  # create missing interfaces for the retry
                 await self._kernel.run(self._placement.prepare)
+            self._note_missing(positions, is_reading_current=await self._read_again())
         if announcement.local.ranges and not announcement.has_local_routes:  # configured, but withheld
             await self._switch_local_routes(self._kernel.set_down)
+
+    async def _read_again(self) -> bool:
+        try:
+            await self._kernel.run(self._placement.found)
+        except (KeepaliveError, OSError):
+            return False
+        return True
+
+    def _note_missing(self, positions: Mapping[Address, Position], *, is_reading_current: bool) -> None:
+        reading = self._placement.reading
+        self.is_reading_current = is_reading_current
+        self.missing = frozenset(
+            address
+            for address, position in positions.items()
+            if position is not Position.HOLD and reading.interfaces_of(address) <= {self._hold_interface}
+        )
 
     async def _move_addresses(self, positions: dict[Address, Position], *, repair: bool) -> None:
         """Adopt, give back and move addresses. Raise KeepaliveError, OSError."""
@@ -248,8 +271,8 @@ class VipAddresses:
                 self._router_addresses |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
                 return
 
-    async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
-        """Set the interface of the local routes up or down with the function `change`.
+    async def _switch_local_routes(self, change: Callable[[str], object]) -> bool:
+        """Set the interface of the local routes up or down with `change`, and return whether that worked.
 
         An error is only logged and retried, so that it does not delay the addresses. The routing monitor
         shows its effect as a wrong export.
@@ -259,6 +282,8 @@ class VipAddresses:
         except (KeepaliveError, OSError) as error:
             self.needs_update = True
             self._reporter.warn_once("export_mismatch", f"Cannot switch the local routes: {error}; retrying")
+            return False
+        return True
 
     async def remove_all(self, still_served: Iterable[Address] = ()) -> None:
         """Give back the adopted addresses that are `still_served`, and remove all others. Raise
