@@ -25,11 +25,24 @@ from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config, VirtualServer
 
-__all__ = ["Finding", "cleared_weights", "ignored_weights", "tracked_name", "trackers_of", "unknown_services"]
+__all__ = [
+    "WEIGHT_ADVICE",
+    "Finding",
+    "cleared_weights",
+    "effective_trackers",
+    "ignored_weights",
+    "tracked_name",
+    "trackers_of",
+    "unknown_services",
+]
 
 ALWAYS_WEIGHTED: Final = ("interface", "process")
 DEFAULT_FILE_WEIGHT: Final = 1
 OWNER_ADVICE: Final = "weights need priorities below 255"
+WEIGHT_ADVICE: Final = (
+    "a weight moves the address only to a node that then has a higher priority and no `nopreempt`;"
+    " remove the weight to give way"
+)
 
 
 class Tracker(NamedTuple):
@@ -65,10 +78,17 @@ def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config)
     return list(trackers.values())
 
 
+def effective_trackers(instance: VrrpInstance, config: Config) -> list[Tracker]:
+    return trackers_of(instance, _group_of(instance, config), config)
+
+
+def _group_of(instance: VrrpInstance, config: Config) -> SyncGroup | None:
+    return next((group for group in config.vrrp_groups.values() if instance.name in group.members), None)
+
+
 def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[Finding]:
     """Yield a warning for each weight that does not count."""
-    group = next((group for group in config.vrrp_groups.values() if instance.name in group.members), None)
-    reason = _restriction_advice(instance, group)
+    reason = _restriction_advice(instance, _group_of(instance, config))
     if not reason:
         return
     for tracker in listed_trackers(instance, config):

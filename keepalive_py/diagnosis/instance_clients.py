@@ -17,6 +17,7 @@ from typing import Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.config.vrrp_trackers import WEIGHT_ADVICE, effective_trackers
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.config_checks import dropped_by_vrrp
 from keepalive_py.diagnosis.host import local_programs
@@ -114,7 +115,7 @@ class InstanceClients:
                 self.gaps.append(f"{self._client} was not seen to get through")
         elif listener.problem is None:  # otherwise that problem explains the failures
             # `is_seen`: a client's own packets show the failure.
-            yield failed(Step.CLIENT, self._explain_failures(where, handshakes), is_seen=True)
+            yield failed(Step.CLIENT, self._explain_failures(instance, where, handshakes), is_seen=True)
 
     def _listener_finding(
         self, instance: VrrpInstance, where: str, addresses: list[Address], *, is_served: bool
@@ -125,7 +126,7 @@ class InstanceClients:
             return passed(Step.LISTENER, ", ".join(f"{name} {port}" for port, name in ports[:MAX_PORTS]))
         if is_served:
             return passed(Step.LISTENER, "the node passes the connections on")
-        remedy = f"{TRACK_REMEDY}; {GATEWAY_REMEDY}"
+        remedy = f"{self._application_remedy(instance)}; {GATEWAY_REMEDY}"
         problem = Problem(
             "vrrp_no_listener", f"nothing listens on {addresses[0]}", where, "", remedy, Severity.CRITICAL
         )
@@ -140,7 +141,7 @@ class InstanceClients:
         self.gaps.append(f"nothing listens on {addresses[0]}; {GATEWAY_REMEDY}")
         return untested(Step.LISTENER, "no program listens, but the node forwards")
 
-    def _explain_failures(self, where: str, handshakes: list[Handshake]) -> Problem:
+    def _explain_failures(self, instance: VrrpInstance, where: str, handshakes: list[Handshake]) -> Problem:
         """Explain the failed connections at the port that has the most.
 
         A single failure may be a scanner's, so it is only a warning unless the operator has named the client.
@@ -161,12 +162,18 @@ class InstanceClients:
         elif not is_bound and not self._capture.refused.isdisjoint(failures):
             kind = "vrrp_no_listener"
             what = f"nothing listens on {server}, so clients are refused"
-            remedy = TRACK_REMEDY
+            remedy = self._application_remedy(instance)
         else:
             kind = "no_answer"
             what = f"connections to {server} arrive, and are not accepted"
             remedy = "let the firewall pass the port, and see whether the application hangs or is absent"
         return Problem(kind, what, where, evidence, remedy, severity)
+
+    def _application_remedy(self, instance: VrrpInstance) -> str:
+        trackers = effective_trackers(instance, self._config)
+        if any(tracker.weight and tracker.kind in ("script", "process") for tracker in trackers):
+            return f"start the application; {WEIGHT_ADVICE}"
+        return TRACK_REMEDY
 
     def _evidence_of_loop(self, vs: VirtualServer, addresses: set[Address], election: Election) -> str:
         """Return what shows that this node and another one are DR servers of each other, or ""."""

@@ -320,7 +320,7 @@ class Election:
             evidence = f"{mac.hex(':')} claims {address}"
             if self._listened_long_enough:
                 evidence += ", and no advert of it arrives"
-            remedy = moving_remedy(address)
+            remedy = moving_remedy(address, is_multicast=not self._instance.unicast_peers)
             # A second master would keep announcing the address, and the daemon would have noticed it. So this
             # is some other host with the same address.
             if not self._status.get("other_master"):

@@ -34,6 +34,7 @@ ANSWER_TIME: Final = 0.3  # s for the answer to the last SYN, and for a second r
 # The step at which each kind of the daemon's problems is shown. All other kinds concern the adverts.
 STEPS: Final = {
     "vrrp_fault": Step.TRACKERS, "vrrp_tracker_failed": Step.TRACKERS, "vrrp_unfit": Step.TRACKERS,
+    "vrrp_link_silent": Step.ADVERTS,
     "vrrp_no_master": Step.TRACKERS, "vrrp_notify_failed": Step.ADDRESS,
 }  # fmt: skip
 

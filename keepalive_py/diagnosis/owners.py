@@ -35,10 +35,13 @@ def questions(host: Host, service: Service) -> Iterator[WhoHas]:
             yield WhoHas(address, own.ip, link.name)
 
 
-def moving_remedy(address: Address) -> str:
+def moving_remedy(address: Address, *, is_multicast: bool = False) -> str:
     """Return the remedy for an address of VRRP, whose other owner may be a peer that hears no adverts."""
+    advice = "compare interface, and unicast_peer if there is one"
+    if is_multicast:
+        advice = "compare interface, add unicast_peer on all nodes if the network drops multicast"
     return (
-        f"remove {address} from that host; if it is the other node, compare unicast_peer and interface, and"
+        f"remove {address} from that host; if it is the other node, {advice}, and"
         " let IP protocol 112 pass its firewall and the network"
     )
 

@@ -7,7 +7,7 @@ name. `merged` lists a diagnostic of several nodes once, and names the nodes unl
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 # Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, replace
@@ -19,10 +19,10 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools import diff
-from keepalive_py.config.tools.lint import lint
+from keepalive_py.config.tools.lint import lint, notes
 from keepalive_py.editing.nodes import OTHER_NODES, Reading, describe_nodes, merged
 
-__all__ = ["Change", "changes_between", "errors_of", "warnings_of"]
+__all__ = ["Change", "changes_between", "errors_of", "notes_of", "warnings_of"]
 
 KINDS: Mapping[diff.ChangeKind, Literal["added", "removed", "changed"]] = {
     diff.ChangeKind.ADDED: "added",
@@ -115,12 +115,24 @@ def warnings_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
     return list(merged({name: _warnings(reading) for name, reading in nodes.items()}))
 
 
+def notes_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
+    """Return the notes of lint for all nodes."""
+    return list(merged({name: _notes(reading) for name, reading in nodes.items()}))
+
+
+def _notes(reading: Reading) -> list[Diagnostic]:
+    return _placed(notes(reading.written.config), reading) if reading.written.config else []
+
+
 def _warnings(reading: Reading) -> list[Diagnostic]:
     """Return the findings of lint for one node, with their positions in the template if there is one."""
     # `written` is the parser's result, and `ready` the same after this host has examined scripts and keys.
     if reading.written.config is None or reading.ready.config is None:
         return []
-    warnings = [*lint(reading.written.config), *_missing_functions(reading.ready.config)]
+    return _placed([*lint(reading.written.config), *_missing_functions(reading.ready.config)], reading)
+
+
+def _placed(warnings: Iterable[Diagnostic], reading: Reading) -> list[Diagnostic]:
     return [
         dataclasses.replace(warning, subject=warning.subject and reading.place(warning.subject))
         for warning in warnings

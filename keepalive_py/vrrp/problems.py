@@ -22,6 +22,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py.component import Component
+from keepalive_py.config.vrrp_trackers import WEIGHT_ADVICE
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.vrrp.component import InstanceView, VrrpComponent
 
@@ -39,17 +40,28 @@ class VrrpProblems(Component):
         self._vrrp = vrrp
 
     def problems(self) -> Iterator[Problem]:
-        for view in self._vrrp.views():
+        views = list(self._vrrp.views())
+        groups_with_master = {view.status.get("group") for view in views if view.status.get("other_master")}
+        for view in views:
             where = f"vrrp_instance {view.name}"
-            yield from _state_problems(view, where)
+            group = view.status.get("group")
+            yield from _state_problems(
+                view, where, has_group_master=bool(group) and group in groups_with_master
+            )
             yield from _advert_problems(view.status, where)
 
 
-def _state_problems(view: InstanceView, where: str) -> Iterator[Problem]:
+def _state_problems(view: InstanceView, where: str, *, has_group_master: bool) -> Iterator[Problem]:
+    """`has_group_master`: a member of its sync group hears a master, which then has all addresses."""
     status = view.status
     failed = status.get("failed_trackers", {})
     faults = {key: failed.get(key, text) for key, text in status.get("faults", {}).items()}
-    if _has_no_master(status):
+    if _has_no_master(status) and has_group_master:
+        what = f"no advert arrives on {status['interface'] or 'its path'}"
+        evidence = f"another instance of the group {status['group']} hears the master"
+        remedy = "check that link, and let IP protocol 112 pass on it"
+        yield Problem("vrrp_link_silent", what, where, evidence, remedy)
+    elif _has_no_master(status):
         what = "no node is master, so its addresses are nowhere"
         waits = f"it waits for its group {status['group']}" if status["group"] else "it waits for a tracker"
         evidence = f"no advert arrives, and on this node: {'; '.join(faults.values()) or waits}"
@@ -66,9 +78,11 @@ def _state_problems(view: InstanceView, where: str) -> Iterator[Problem]:
     weighted = [text for key, text in failed.items() if key not in faults]  # these only lower the priority
     if weighted:
         what = "a tracker has failed"
-        what += ", and this node is master all the same" if status["state"] == "MASTER" else ""
         evidence = f"{'; '.join(weighted)}; the priority is {status['effective_priority']}"
         remedy = "fix what it tracks; the priority returns by itself"
+        if status["state"] == "MASTER":
+            what += ", and this node is master all the same"
+            remedy = f"fix what it tracks; {WEIGHT_ADVICE}"
         yield Problem("vrrp_tracker_failed", what, where, evidence, remedy)
 
 

@@ -24,9 +24,11 @@ from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_title
+from keepalive_py.config.vrrp_trackers import WEIGHT_ADVICE, effective_trackers
+from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, Protocol
 
-__all__ = ["RULES", "lint", "lint_across_services", "lint_service"]
+__all__ = ["RULES", "lint", "lint_across_services", "lint_service", "notes"]
 
 Rule = Callable[[Config, VirtualServer], Iterator[Diagnostic]]
 
@@ -56,6 +58,16 @@ def lint_across_services(config: Config) -> list[Diagnostic]:
         *_addresses_outside_prefixes(config),
         *_misspelt_modules(config),
     ]
+
+
+def notes(config: Config) -> Iterator[Diagnostic]:
+    """Yield what is worth knowing, but must not fail a pipeline that requires `lint` to find nothing."""
+    for instance in config.vrrp_instances.values():
+        for tracker in effective_trackers(instance, config) if instance.nopreempt else ():
+            if tracker.weight and tracker.kind != "file":  # the value of a file can also cause a fault
+                summary = f"with nopreempt, the weight of {tracker.kind} `{tracker.name}` moves no address"
+                note = _warning("weight-with-nopreempt", summary, instance.where, WEIGHT_ADVICE)
+                yield replace(note, severity=Severity.NOTE)
 
 
 def _warning(code: str, summary: str, where: Span | None, *notes: str) -> Diagnostic:

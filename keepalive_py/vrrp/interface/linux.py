@@ -385,9 +385,11 @@ def _with_table_number(arguments: dict[str, Any]) -> dict[str, Any]:
 
     Raises KeyError for an unknown name. pyroute2 would silently use the table `main` for it.
     """
-    from pyroute2.netlink.rt_files import RtTablesFile  # pyroute2 is slow to import, and often not needed
-
     name = arguments.get("table")
-    if isinstance(name, str):
-        arguments["table"] = TABLES.get(name) or RtTablesFile().get_rt_id(name)
+    if isinstance(name, str) and name in TABLES:
+        arguments["table"] = TABLES[name]
+    elif isinstance(name, str):
+        from pyroute2.netlink.rt_files import RtTablesFile  # Debian's pyroute2 0.7.7 lacks it
+
+        arguments["table"] = RtTablesFile().get_rt_id(name)
     return arguments

@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from strategies import loaded
 
+from keepalive_py import library
+from keepalive_py.cli.ctl import main
 from keepalive_py.config.tools.lint import lint
 
 SERVICE = """
@@ -99,3 +101,20 @@ def test_each_remedy_for_clients_that_stay_ends_the_warning():
     udp = {"protocol": "UDP", "server": "DNS_CHECK { }"}
     assert found(**udp, before="global_defs {\nlvs_move_flows\n}\n") == found("ops", **udp) == []
     assert found("inhibit_on_failure\n lb_algo mh\n mh-fallback") == []
+
+
+@pytest.mark.parametrize(
+    ("weight", "line", "is_noted"), [(-50, "nopreempt", True), (0, "nopreempt", False), (-50, "", False)]
+)
+def test_a_weight_beside_nopreempt_is_a_note_that_fails_no_pipeline(tmp_path, capsys, weight, line, is_noted):
+    file = tmp_path / "keepalived.conf"
+    file.write_text(
+        f"vrrp_track_process app {{\nprocess haproxy\nweight {weight}\n}}\n"
+        f"vrrp_instance V {{\ninterface lo\nvirtual_router_id 7\n{line}\n"
+        "track_process {\napp\n}\nvirtual_ipaddress {\n192.0.2.10\n}\n}\n"
+    )
+    assert main(["config", "lint", "--format", "json", str(file)]) == 0
+    output = capsys.readouterr()
+    assert output.out.strip() == "[]"
+    assert ("remove the weight" in output.err) == is_noted
+    assert library.lint(library.load(file)) == []

@@ -167,3 +167,10 @@ async def test_an_address_that_the_kernel_refuses_does_not_cost_the_others(start
 
 def holds(node, address):
     return any(str(entry.address) == str(address) for entry in node.network.machine.addresses.values())
+
+
+async def test_a_master_is_told_why_a_weight_does_not_move_its_address(start):
+    pair = await start(weight="weight -50", more="nopreempt")
+    pair["a"].fail_script("app")
+    assert await found(pair) == [["warning vrrp_tracker_failed"], []]
+    assert "no `nopreempt`; remove the weight" in pair["a"].runtime.components.problems()[0].remedy

@@ -32,7 +32,7 @@ from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, te
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import choose, in_use
 from keepalive_py.editing.nodes import read_node, select_nodes
-from keepalive_py.editing.reports import errors_of, warnings_of
+from keepalive_py.editing.reports import errors_of, notes_of, warnings_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Family
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, Table
@@ -61,6 +61,7 @@ def lint(args: argparse.Namespace) -> int:
     else:
         print_diagnostics(errors, sys.stderr)
         print_diagnostics(warnings, sys.stdout)
+    print_diagnostics(notes_of(readings), sys.stderr)
     if errors:
         return 2
     return 1 if warnings else 0
