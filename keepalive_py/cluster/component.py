@@ -61,6 +61,10 @@ class ClusterComponent(Component):
         if self.membership is not None:
             self.membership.on_change()  # has this node's state published again
 
+    async def refresh(self) -> None:
+        if self.membership is not None:
+            await self.membership.refresh()
+
     def status(self) -> Mapping[str, Any]:
         return {} if self.membership is None else self.membership.status()
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import json
 import ssl
+import time
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -79,6 +80,7 @@ class Gateway:
     def __init__(self, block: Cluster) -> None:
         self.endpoint = block.endpoints[0]
         self.endpoints = block.endpoints
+        self.clock_offset = 0.0  # s by which this node's clock was ahead of the last member that answered
         self._block = block
         self._session: ClientSession | None = None
         self._certificates: list[bytes] = []  # the content of the files that the session has read
@@ -169,6 +171,7 @@ class Gateway:
         url = f"{endpoint}/v3/{method}"
         try:
             async with session.post(url, json=body, headers=self._authorization()) as response:
+                self._compare_clocks(response.headers.get("Date", ""))
                 return await _reply_of(response)
         except _TokenRefused:
             if not self._block.user:
@@ -176,6 +179,12 @@ class Gateway:
         await self._authenticate(session, endpoint)
         async with session.post(url, json=body, headers=self._authorization()) as response:
             return await _reply_of(response)
+
+    def _compare_clocks(self, date: str) -> None:
+        from email.utils import mktime_tz, parsedate_tz  # aiohttp has imported it
+
+        if fields := parsedate_tz(date):
+            self.clock_offset = time.time() - mktime_tz(fields)
 
     async def _authenticate(self, session: ClientSession, endpoint: str) -> None:
         path = self._block.password_file

@@ -68,6 +68,7 @@ UPGRADED: Final = "upgraded"  # the action in the maintenance lock
 POLL_INTERVAL: Final = 2.0  # seconds
 MAX_UPGRADE_TIME: Final = 60.0  # seconds until the next node may follow if this one does not return
 MAX_STOP_TIME: Final = 600.0  # seconds for which a stopped node keeps others from being drained
+MAX_CLOCK_OFFSET: Final = 30.0  # seconds between this node and the member of etcd that it uses
 LOCAL_HINT: Final = "`--local` changes this node only"
 FULL_REMEDY: Final = "run `etcdctl compact REVISION`, `etcdctl defrag --cluster` and `etcdctl alarm disarm`"
 
@@ -223,7 +224,11 @@ class Membership:
         self._lock.changed.set()
 
     async def _describe(self) -> Mapping[str, Any]:
-        return {**await self._description.describe(), **await self._rollout.describe()}
+        versions = await self._rollout.describe()  # first, because the description has its problems
+        return {**await self._description.describe(), **versions}
+
+    async def refresh(self) -> None:
+        await self._rollout.compare_text()
 
     def problems(self) -> Iterator[Problem]:
         where = f"cluster {self.block.name}"
@@ -235,6 +240,14 @@ class Membership:
         elif self._presence.is_full:
             what = "etcd is full: it takes no override, version or registration"
             yield Problem("etcd_full", what, where, "database space exceeded", FULL_REMEDY)
+        offset = self._gateway.clock_offset
+        if abs(offset) > MAX_CLOCK_OFFSET:
+            what = "the clocks of this node and etcd differ, so overrides may end early or late"
+            side = "ahead of" if offset > 0 else "behind"
+            evidence = f"this node is {abs(offset):.0f} s {side} {self._gateway.endpoint}"
+            yield Problem(
+                "clocks_differ", what, where, evidence, "synchronize the clocks of all nodes by NTP"
+            )
         if self._upgrade_blocker:
             what = "an upgrade waits for another node"
             remedy = "the upgrade continues when that node is back in service"

@@ -94,6 +94,7 @@ class Rollout:
         # for.
         self._cached_runs_other_text = False
         self._compared_digests = ("", "")
+        self._differs: bool | None = None  # the result of the last `compare_text`
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         """Apply a change of the key CONFIGURATION, which has the newest version.
@@ -127,15 +128,20 @@ class Rollout:
         progress = self._progress()
         trial = self.local.trial
         notes = list(self._trials.notes)
-        differs = None if trial is not None else await self._runs_other_text()
+        await self.compare_text()
         return {
             "version_running": progress.running.number,
             "version_created_at": progress.running.created_at,
             "version_failed": list(progress.failed) if self.local.failed else None,
             "version_on_trial": trial.version.number if trial is not None else None,
-            "version_differs": differs,
+            "version_differs": self._differs,
             "version_remarks": notes,
         }
+
+    async def compare_text(self) -> None:
+        """Find out whether the daemon runs the version that this node has taken, for `problems`."""
+        is_settled = bool(self._block.config_file) and self.local.trial is None
+        self._differs = await self._runs_other_text() if is_settled else None
 
     async def _runs_other_text(self) -> bool | None:
         """Return whether the daemon runs another text than that of the version that this node has taken.
@@ -171,6 +177,14 @@ class Rollout:
                 f"remove the cause, then run `keepalive-ctl cluster config put --version {failed.number}`"
             )
             yield Problem("version_failed", what, path, failed.failure, remedy)
+        if self._differs and self.local.running is not None:
+            number = self.local.running.number
+            what = f"this node runs another text than version {number} of the cluster"
+            remedy = (
+                f"see the difference with `keepalive-ctl cluster config diff {number}`; then restore the"
+                f" version with `cluster config put --version {number}`, or publish a deliberate edit"
+            )
+            yield Problem("version_differs", what, path, remedy=remedy)
         if self._blocker:
             remedy = "see `keepalive-ctl cluster status`; `cluster config put --force` publishes a file anew"
             yield Problem("version_waits", "the newest version has to wait", path, self._blocker, remedy)

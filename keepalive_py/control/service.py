@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any, cast
 
 from keepalive_py.component import Component
@@ -14,6 +14,7 @@ from keepalive_py.control.http.errors import ErrorFunction
 from keepalive_py.control.http.tcp_listener import TcpListener
 from keepalive_py.control.http.tokens import unknown_services
 from keepalive_py.control.webhooks import Post, Webhooks
+from keepalive_py.problem import Problem
 from keepalive_py.system import log
 
 
@@ -55,6 +56,9 @@ class ControlService(Component):
     def status(self) -> Mapping[str, Any]:
         """Return the state of each webhook."""
         return self.webhooks.status()
+
+    def problems(self) -> Iterable[Problem]:
+        return self.tcp.validity.problems("the API") if self.tcp.validity else ()
 
     async def release(self, *, keep_table: bool) -> None:
         """Stop serving the API."""

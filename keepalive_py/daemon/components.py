@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
@@ -30,6 +30,11 @@ if TYPE_CHECKING:
     from keepalive_py.health.events import Event
 
 __all__ = ["BasicParts", "Components"]
+
+# These kinds of problems bring others with them, such as uplinks that are down, or files that are not saved.
+CAUSES: Final = frozenset(
+    ("routing_daemon_silent", "disk_stalled", "forwarding_off", "firewall_drops", "address_update_failed")
+)
 
 C = TypeVar("C", bound=Component)
 
@@ -156,7 +161,7 @@ class Components:
         return status
 
     def problems(self) -> list[Problem]:
-        """Return the problems of all components and conditions, the worst first."""
+        """Return all problems: the worst first, and within a severity the causes before their symptoms."""
         problems: list[Problem] = []
         for component in self:
             try:
@@ -170,7 +175,7 @@ class Components:
         problems += merged(problem for problem in self._registry.problems() if problem not in listed)
         expected = self._config().global_defs.expected_problems
         problems = [self._in_its_namespace(problem).unless_expected(expected) for problem in problems]
-        return sorted(problems, key=lambda problem: problem.severity.rank)
+        return sorted(problems, key=lambda problem: (problem.severity.rank, problem.kind not in CAUSES))
 
     def _in_its_namespace(self, problem: Problem) -> Problem:
         """The commands of remedies concern the namespace of the table, except for the sysctls of VRRP."""

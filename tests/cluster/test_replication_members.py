@@ -58,6 +58,7 @@ async def test_nodes_find_each_other(monkeypatch: pytest.MonkeyPatch, nodes: Nod
     monkeypatch.setattr(component, "WorkerProcess", Worker)
     monkeypatch.setattr(component, "own_address", own_address)
     monkeypatch.setattr(component, "digest_of_certificates", lambda settings: b"digest")
+    monkeypatch.setattr(component, "read_validity", lambda path: None)
     monkeypatch.setattr(component, "KERNEL_DATAPLANES", {"memory"})
     monkeypatch.setattr(SessionReplicator, "_wait_for_copies", change_nothing)
     monkeypatch.setattr(component, "NamedTable", mock.MagicMock())

@@ -6,14 +6,17 @@ import asyncio
 import os
 import re
 import socket
+import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
 from lab.cluster_nodes import SERVERS, Node, Nodes
 from until import until
 
+from keepalive_py.cluster import gateway
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.trial.trial import NodeTrial
@@ -310,13 +313,31 @@ async def test_the_status_names_a_node_that_runs_another_text(cluster: list[Node
     assert await second.ctl("cluster", "status", "--check") == 0
     write(second, SERVERS.replace("wrr", "sh"))
     assert await second.ctl("reload") == 0
+    assert await second.ctl("status", "--json") == 0
+    assert '"kind": "version_differs"' in capsys.readouterr().out  # at once
     await wait_until_differing("lvs2")
+    problems = [[each.kind for each in node.membership.problems()] for node in cluster]
+    assert problems == [[], ["version_differs"], []]
     capsys.readouterr()
     assert await third.ctl("cluster", "status") == 0  # the others may still have an answer in their cache
     assert re.search(r"(?m)^lvs2 .* differs from version 1 ", capsys.readouterr().out)
     assert await third.ctl("cluster", "status", "--check") == 1
-    assert await first.ctl("cluster", "config", "put", "--version", "1", "--at-once") == 0
+    assert await first.ctl("cluster", "config", "put", "--version", "1") == 0  # with a trial on that node
     await wait_until_differing()
+    assert not list(second.membership.problems())
+
+
+async def test_a_clock_that_differs_from_that_of_etcd_is_a_problem(start, monkeypatch):
+    node = await start("lvs1")
+    await until(lambda: node.membership.status()["nodes"])
+    assert not list(node.membership.problems())
+    with monkeypatch.context() as patch:
+        patch.setattr(gateway, "time", SimpleNamespace(time=lambda: time.time() + 7200))
+        await until(lambda: list(node.membership.problems()))
+        (problem,) = node.membership.problems()
+    assert problem.kind == "clocks_differ"
+    assert re.match(r"this node is 72\d\d s ahead of http", problem.evidence)
+    await until(lambda: not list(node.membership.problems()))
 
 
 async def test_the_status_names_problems_and_missing_nodes(cluster: list[Node], nodes: Nodes, capsys) -> None:

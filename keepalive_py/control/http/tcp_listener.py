@@ -22,6 +22,7 @@ from keepalive_py.control.http.unix_socket import load_server
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk, log
+from keepalive_py.system.certificates import Validity, read_validity
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.entropy import Deferred
 from keepalive_py.system.tls import create_context
@@ -69,6 +70,7 @@ class TcpListener:
         self.internal_error = internal_error
         self.block: ControlApi | None = None
         self.server: Server | None = None
+        self.validity: Validity | None = None  # of the certificate that `server` presents
         self.authenticator = TokenAuthenticator(Tokens([]), log.event)
         self.condition = Condition()
         self._lock = asyncio.Lock()
@@ -133,11 +135,13 @@ class TcpListener:
             self.authenticator.tokens = tokens
         finally:  # load a renewed certificate even if the tokens are bad
             # The path only selects the thread of `disk`, and names the job if the disk stalls.
-            context = await disk.run(block.tokens, lambda: read_certificate(block))
+            context, validity = await disk.run(block.tokens, lambda: read_certificate(block))
             if self.server is not None and has_same_address:
                 configure_limits(self.server.limiter, block, context)
+                self.validity = validity
         if not has_same_address:
             await self._replace_server(block, tokens, context)
+            self.validity = validity
         self.block = block
 
     async def _replace_server(
@@ -160,6 +164,7 @@ class TcpListener:
         server = self.server
         self.server = None
         self.block = None
+        self.validity = None
         if server is not None:
             await server.close()
             self.authenticator.close()
@@ -177,13 +182,13 @@ def configure_limits(limiter: ConnectionLimiter, block: ControlApi, context: ssl
     limiter.max_connections = block.connections
 
 
-def read_certificate(block: ControlApi) -> ssl.SSLContext | None:
-    """Return the TLS context, or None for plain HTTP. Raises OSError, ssl.SSLError."""
+def read_certificate(block: ControlApi) -> tuple[ssl.SSLContext | None, Validity | None]:
+    """Return the TLS context and its dates, or None for plain HTTP. Raises OSError, ssl.SSLError."""
     if not block.certificate:
-        return None
+        return None, None
     # Read a byte of each file before OpenSSL does, so that a stalled disk is reported with the right path.
     disk.touch(block.certificate, block.key)
-    return create_context(block.certificate, block.key, is_server=True)
+    return create_context(block.certificate, block.key, is_server=True), read_validity(block.certificate)
 
 
 def describe(error: Exception) -> str:

@@ -42,6 +42,7 @@ from keepalive_py.sessions.replication.messages import OFF, PackedService, Setti
 from keepalive_py.sessions.replication.peer import create_contexts
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk, late_imports, log
+from keepalive_py.system.certificates import Validity, read_validity
 from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
@@ -232,6 +233,7 @@ class SessionReplicator(Component):
         self._settings: Settings | None = None
         self._status = Status()
         self._status_at = 0.0
+        self._validity: Validity | None = None  # of the certificate in `_settings`
         # Set once the members have sent the connections that this node needs at its start.
         self._has_copies = asyncio.Event()
         # This node's replication address for its state in etcd, where the other nodes find it. It is ""
@@ -369,6 +371,7 @@ class SessionReplicator(Component):
         settings = await asyncio.to_thread(settings_of, config, block, own, members)
         try:
             digest = await disk.run(settings.certificate, lambda: digest_of_certificates(settings))
+            self._validity = await disk.run(settings.certificate, lambda: read_validity(settings.certificate))
         except OSError as error:
             return _SettingsResult(self._settings, f"cannot use the certificates: {evidence_of(error)}")
         # With the digest, renewed certificates count as changed settings, and so reach the worker.
@@ -410,7 +413,8 @@ class SessionReplicator(Component):
         }
 
     def problems(self) -> Iterable[Problem]:
-        return [
+        ending = self._validity.problems(self.name) if self._validity and self._settings else ()
+        lost = [
             Problem(
                 "replication_member_lost",
                 "this node has no connection to the member",
@@ -421,6 +425,7 @@ class SessionReplicator(Component):
             for address, peer in self._status.peers.items()
             if peer.error and not peer.is_connected
         ]
+        return [*ending, *lost]
 
     async def close(self, *, keep_table: bool) -> None:
         # The cluster component is closed after this one, and can still call `on_nodes`. Without a

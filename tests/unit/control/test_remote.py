@@ -9,6 +9,7 @@ import shutil
 import socket
 import ssl
 import subprocess
+import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -267,3 +268,18 @@ async def test_a_certificate_is_renewed_while_a_mistake_in_the_tokens_refuses_re
     away.trust = ssl.create_default_context(cafile=certificate)
     assert (await away.ask("GET", "/v1/status", READER)).status == 200
     assert await away.remote.find_new_mistakes(block)
+
+
+@pytest.mark.slow
+async def test_the_end_of_the_certificate_is_a_problem_until_it_is_renewed(away, tmp_path, monkeypatch):
+    certificate, key = str(tmp_path / "cert.pem"), str(tmp_path / "key.pem")
+    make = f"openssl req -x509 -newkey ed25519 -nodes -subj /CN=x -keyout {key} -out {certificate} -days"
+    block = ControlApi(listen=away.block.listen, tokens=away.block.tokens, certificate=certificate, key=key)
+    later = time.time() + 360 * 86400
+    monkeypatch.setattr(time, "time", lambda: later)
+    for days, kinds in (("365", ["certificate_expires"]), ("3650", [])):
+        await asyncio.to_thread(subprocess.run, [*make.split(), days], check=True, capture_output=True)
+        await away.remote.configure(block)
+        assert [each.kind for each in away.remote.validity.problems("the API")] == kinds
+    await away.remote.configure(None)
+    assert away.remote.validity is None
