@@ -89,14 +89,16 @@ class OverrideListing:
 
     async def _count_remaining(self, overrides: list[Override], context: SnapshotContext) -> list[Remaining]:
         """Count the connections that `drain --wait` waits for. The context's counters may be older than a
-        drain, so a count of 0 is confirmed with fresh counters."""
+        drain or a server, so a count of 0 or a missing one is read again."""
         if not overrides:
             return []
         results = await count_remaining(
             self._balancer, overrides, context.counters, self._targets.visible_services
         )
         pairs = zip(overrides, results, strict=True)
-        if not any(override.action is Action.DRAIN and result.connections == 0 for override, result in pairs):
+        if not any(
+            override.action is Action.DRAIN and result.needs_fresh_counters for override, result in pairs
+        ):
             return results
         try:
             counters = await read_counters(self._balancer, overrides)

@@ -29,6 +29,7 @@ __all__ = ["Remaining", "count_of_server", "count_remaining", "keys_named_by", "
 # counts a UDP flow as active. So for UDP, and for a fwmark service, which can have UDP flows, the inactive
 # connections count too.
 WITH_STATES: Final = (Protocol.TCP, Protocol.SCTP)
+NO_COUNTERS: Final = "the dataplane has no counters for"
 
 
 class Remaining(NamedTuple):
@@ -36,6 +37,11 @@ class Remaining(NamedTuple):
 
     connections: int | None
     blocker: str = ""
+
+    @property
+    def needs_fresh_counters(self) -> bool:
+        """Whether older counters cannot be trusted: they lack the server, or would end a drain."""
+        return self.connections == 0 or self.blocker.startswith(NO_COUNTERS)
 
 
 def keys_of(balancer: LoadBalancer, services: Iterable[ServiceState]) -> list[ServiceKey]:
@@ -119,7 +125,7 @@ def count_of_server(
             return Remaining(None, f"{endpoint} still gets new connections of {key}")
         server_counters = counters[key].destinations.get(endpoint) if key in counters else None
         if server_counters is None:
-            return Remaining(None, f"the dataplane has no counters for {endpoint} of {key}")
+            return Remaining(None, f"{NO_COUNTERS} {endpoint} of {key}")
         if not counters[key].knows_open_connections:
             return Remaining(None, f"{balancer.writer.dataplane.name} does not report open connections")
         count += server_counters.active_connections
