@@ -324,7 +324,7 @@ async def test_the_status_names_a_node_that_runs_another_text(cluster: list[Node
     assert await third.ctl("cluster", "status", "--check") == 1
     assert await first.ctl("cluster", "config", "put", "--version", "1") == 0  # with a trial on that node
     await wait_until_differing()
-    assert not list(second.membership.problems())
+    assert [each.kind for each in second.membership.problems()] == ["edit_replaced"]
 
 
 async def test_a_clock_that_differs_from_that_of_etcd_is_a_problem(start, monkeypatch):

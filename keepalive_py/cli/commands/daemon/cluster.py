@@ -182,14 +182,14 @@ def node_notes(reply: Row) -> Iterator[str]:
         command = f"keepalive-ctl cluster forget {name}"
         yield f"{name} is missing: start it, or if it has left for good: `{command}`"
     for name, node in reply["nodes"].items():
-        # A node publishes only its worst problem, and an earlier release does not count this as one.
-        if node.get("version_differs") and (node.get("problem") or {}).get("kind") != "version_differs":
+        # A node publishes only its worst problem, without the remedy.
+        if node.get("version_differs"):
             number = node["version_running"]
             yield (
                 f"{name} runs another text than version {number}: compare them there with "
                 f"`cluster config diff`; `cluster config put --version {number}` restores the version"
             )
-        if node.get("problem"):
+        if node.get("problem") and node["problem"].get("kind") != "version_differs":
             problem = Problem.from_json(node["problem"])
             yield f"{name}, {problem.severity.value}: {problem}"
 
