@@ -450,14 +450,14 @@ async def test_put_shows_the_changes_and_the_services_that_go(cluster, capsys):
 
 @pytest.mark.parametrize("words", [(), ("--version", "1")])
 async def test_put_asks_on_a_node_that_already_lacks_the_service(words, cluster, capsys, monkeypatch):
-    first, second, _ = cluster
+    first, second, third = cluster
     assert await put(first, SERVERS, "--at-once") == 0
     assert await put(first, SERVERS + SERVERS.replace("192.0.2.10", "192.0.2.11"), "--at-once") == 0
     write(second, SERVERS)
     assert await second.ctl("reload", "--confirm") == 0
-    await until(lambda: first.membership.status()["nodes"]["lvs2"]["version_differs"])
+    await until(lambda: third.membership.status()["nodes"]["lvs2"]["version_differs"])
     capsys.readouterr()
-    await first.ctl("cluster", "status")
+    await third.ctl("cluster", "status")  # the others may still have an answer in their cache
     advice = " ".join(capsys.readouterr().out.split())
     assert re.findall(r"cluster config (diff|put)", advice) in (["diff", "put"], ["diff", "put", "put"])
 
