@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import socket
+import threading
 import time
 from typing import Any
 
 import pytest
 
 from keepalive_py.checkers.web.http import HttpGet, Url
+from keepalive_py.checkers.web.regex import Pattern
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
 from keepalive_py.net import Endpoint, parse_address
 
@@ -113,10 +116,18 @@ PATTERN = "[a-z]+ is (well|up)"
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ring", ["epoll"], indirect=True)
-async def test_a_costly_page_of_one_server_harms_no_other(real: Any) -> None:
+async def test_a_costly_page_of_one_server_harms_no_other(real: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """The search in the costly page takes minutes. It ends in time and beside the event loop, it is a
     failure of that server alone, and the server recovers with its page."""
     head = b"HTTP/1.0 200 OK\r\n\r\n"
+    searching_threads = []
+    search = Pattern.search
+
+    def noting_search(*arguments: Any, **options: Any) -> Any:
+        searching_threads.append(threading.current_thread())
+        return search(*arguments, **options)
+
+    monkeypatch.setattr(Pattern, "search", noting_search)
     async with Server(head, EVIL) as evil, Server(head, HONEST) as honest:
         verdicts: asyncio.Queue[Any] = asyncio.Queue()
 
@@ -125,11 +136,10 @@ async def test_a_costly_page_of_one_server_harms_no_other(real: Any) -> None:
             return 0.0
 
         subscription = real.engine.add(evil.check(regex=PATTERN), report, first_in=0.0)
-        began = time.thread_time()
         first, second = [await asyncio.wait_for(verdicts.get(), 20) for _ in range(2)]
-        on_the_loop = time.thread_time() - began
         assert (type(first), type(second), second.reason) == (Unknown, Failed, Reason.REGEX_TIMEOUT)
-        assert on_the_loop < 0.2  # of which the searches would be 0.5
+        assert len(searching_threads) >= 2
+        assert threading.current_thread() not in searching_threads
         for _ in range(5):
             assert isinstance(await real.ask(honest.check(regex=PATTERN)), Passed)
         evil.pieces = head, HONEST
@@ -139,14 +149,23 @@ async def test_a_costly_page_of_one_server_harms_no_other(real: Any) -> None:
 
 
 @pytest.mark.slow
-async def test_a_server_that_accepts_and_is_silent_gives_no_answer(real: Any) -> None:
+def test_a_server_that_accepts_and_is_silent_gives_no_answer(virtual: Any) -> None:
     """The timeout is that of the reply, not that of the connection twice."""
-    async with Server(keeps=True) as server:
-        began = time.monotonic()
-        verdict = await real.ask(server.check(timeout=1.5))
+    timed = virtual()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        target = Endpoint(parse_address("127.0.0.1"), listener.getsockname()[1])
+        check = HttpGet(target=target, urls=(Url(path="/x"),), connect_timeout=1, delay_loop=1000)
+        timed.engine.add(check, timed.report("silent"), first_in=0.0)
+        timed.loop.run(0.1)
+        listener.settimeout(20)
+        with listener.accept()[0]:
+            timed.loop.reader()  # the connection is open
+            time.sleep(1)  # for the kernel, whose clock tells io_uring's run how long ago that was
+            timed.loop.run(0.8)
+            assert timed.verdicts() == []
+            timed.loop.run(0.6)
 
-    assert verdict == Failed(Reason.TIMEOUT, "no answer in time")
-    assert time.monotonic() - began < 2.75
+    assert timed.verdicts() == [Failed(Reason.TIMEOUT, "no answer in time")]
 
 
 async def test_a_request_to_a_closed_port_is_refused(real: Any) -> None:
