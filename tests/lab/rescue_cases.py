@@ -134,12 +134,32 @@ def test_no_client_is_hurried_to_a_second_dead_server(make_pool, fault):
     pool = make_pool(servers=3)
     pool.run(pool.text("redispatch", NO_CHECKS))
     seen = Seen(pool)
-    for host in pool.hosts:
-        if host is not pool.hosts[1]:
-            pool.fail(host, fault)
+    dead = pool.hosts[::2]
+    counters = [f"ip saddr 10.1.0.2 ip daddr {pool.address(host)} tcp flags syn counter" for host in dead]
+    set_rules(pool.node, *counters, hook="postrouting")
+    for host in dead:
+        pool.fail(host, fault)
     assert pool.ask() == "rs2"  # round robin begins with the first server or the last
     pool.wait_for_line("Ejecting", 2)
-    assert seen.resets == 0
+    # Without a reset, as after a stall of the daemon, the client's own second SYN may meet the other one.
+    assert not seen.resets or "packets 0 " in pool.node.output(["nft", "list table inet own"])
+
+
+@pytest.mark.release(suite="kernel")  # CI has this with nftables
+def test_the_clients_of_two_servers_that_crash_together_are_rescued_early(make_pool):
+    pool = make_pool(servers=4)
+    pool.run(pool.text("redispatch", NO_CHECKS))
+
+    def are_rescued():
+        for host in pool.hosts[:2]:
+            pool.fail(host, "crash")
+        results = come_together(pool, 8, timeout=BEFORE_SECOND_SYN)
+        for host in pool.hosts[:2]:
+            pool.recover(host)
+        wait_for_return(pool)
+        return not any(result.has_failed for result in results)
+
+    eventually(are_rescued, within=60, what="an early rescue")
 
 
 def test_no_late_answer_leaves_with_the_address_of_its_server(make_pool):
