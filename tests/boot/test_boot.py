@@ -53,7 +53,8 @@ def test_arguments_directory_and_environment_arrive_unchanged(tmp_path: Path) ->
 
 def test_errors_and_output_come_in_one_stream_while_the_command_runs() -> None:
     script = "echo one; sleep 1; echo two >&2; sleep 1; echo three"
-    with subprocess.Popen([BOOT, "sh", "-c", script], stdout=subprocess.PIPE, text=True) as running:
+    command = ["env", "CLOCK=real", BOOT, "sh", "-c", script]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as running:
         assert running.stdout is not None
         assert running.stdout.readline() == "one\n"
         # Streamed: the command is not over when its first line is here.
@@ -62,9 +63,20 @@ def test_errors_and_output_come_in_one_stream_while_the_command_runs() -> None:
     assert running.returncode == 0
 
 
+def test_by_default_waiting_takes_no_time_of_the_host() -> None:
+    done = boot("sh", "-c", "sleep 200; cut -d. -f1 /proc/uptime", LIMIT="100")
+    assert int(done.stdout) >= 200
+
+
+def test_an_unknown_clock_is_refused() -> None:
+    done = boot("true", CLOCK="fast")
+    assert done.returncode == 126
+    assert "virtual or real" in done.stderr
+
+
 def test_the_time_limit_stops_the_kernel() -> None:
     start = time.monotonic()
-    done = boot("sleep", "100", LIMIT="2")
+    done = boot("sleep", "100", LIMIT="2", CLOCK="real")
     assert done.returncode == 124
     assert "no exit code after 2 s" in done.stderr
     assert time.monotonic() - start < 60

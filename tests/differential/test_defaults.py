@@ -102,6 +102,7 @@ def both():
         return list(pool.map(observe, (THEIRS, OURS)))
 
 
+@pytest.mark.real_clock
 @pytest.mark.parametrize("subject", INTENDED)
 def test_all_differences_are_listed(both, subject):
     assert both[0].keys() == INTENDED.keys()

@@ -102,6 +102,7 @@ def observe(program):
         return running, box.run(look)
 
 
+@pytest.mark.real_clock
 def test_three_daemons_share_a_namespace_as_keepalived_does():
     with ThreadPoolExecutor() as pool:
         theirs, ours = pool.map(observe, (THEIRS, OURS))

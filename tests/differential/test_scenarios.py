@@ -30,6 +30,9 @@ LACKING = lacking("keepalived", "ipvsadm", "ip", "openssl")
 IN_CI = (
     "methods", "T28", "schedulers", "defaults", "protocols", "persistence", "thresholds", "group-DR",
     "group-v6", "group-reload", "mixed-family", "twice",
+    "T1", "T11", "http-digest", "ssl", "misc", "T14", "dns", "file", "two-checkers", "timeout",
+    "T4", "T6-inhibit", "T7", "quorum-weights", "init-notifies",
+    "T18", "T20", "T22", "reload-sorry", "restart",
 )  # fmt: skip
 
 Both = tuple[Future[list[Record]], Future[list[Record]]]

@@ -116,6 +116,7 @@ def test_flows_go_where_we_say(cluster: Cluster) -> None:
 
 
 @pytest.mark.release  # measures how soon something happens
+@pytest.mark.real_clock
 @pytest.mark.parametrize("scenario", scenarios.SCENARIOS, ids=scenarios.title)
 def test_scenario(
     cluster: Cluster, client: Client, scenario: scenarios.Scenario, capsys: pytest.CaptureFixture[str]

@@ -22,7 +22,10 @@ from keepalive_py.lab.traffic import Stream
 from keepalive_py.lab.waiting import equal
 from keepalive_py.system import upgrade
 
-pytestmark = pytest.mark.release  # takes minutes, and CI has nothing like it
+pytestmark = [
+    pytest.mark.release,  # takes minutes, and CI has nothing like it
+    pytest.mark.real_clock,  # it counts the requests that come during an upgrade
+]
 
 LONG = 240.0  # s; programs start slowly in a user-mode kernel
 VIP, SERVERS = "192.0.2.10", ("10.0.0.1", "10.0.0.2")

@@ -36,6 +36,7 @@ from keepalive_py.lab.waiting import LabError, equal, eventually
 LACKING = lacking("ipvsadm", "ip")
 pytestmark = [
     pytest.mark.release,  # CI has random edits in tests/reloads and in the soak test
+    pytest.mark.real_clock,  # its clients never wait
     pytest.mark.skipif(bool(LACKING), reason=LACKING),
 ]
 

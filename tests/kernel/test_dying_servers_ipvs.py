@@ -8,7 +8,9 @@ from lab.topology import GUE_PORT, VIP
 
 from keepalive_py.lab.waiting import equal, eventually
 
-pytestmark = pytest.mark.release  # measures how soon something happens
+# These tests measure how soon something happens. Load cannot disturb CI's sample on the virtual clock.
+IN_CI = ("NAT-6-silent-*", "FNAT-4-rejects-*", "DR-4-silent")
+pytestmark = [pytest.mark.release(but=IN_CI), pytest.mark.real_clock(but=IN_CI)]
 
 GUE = f"TUN type gue port {GUE_PORT}"
 

@@ -12,7 +12,10 @@ from keepalive_py.kernel.conntrack import read_failures, read_number
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
 
-pytestmark = pytest.mark.release  # takes minutes, and CI has nothing like it
+pytestmark = [
+    pytest.mark.release,  # takes minutes, and CI has nothing like it
+    pytest.mark.real_clock,  # floods
+]
 
 TRACK = "table ip own { chain out { type filter hook output priority 0; ct state new; }; }"
 NEARLY_FULL = TABLE_SIZE - 10

@@ -4,7 +4,10 @@ import pytest
 from lab.announcements.histories import generate
 from lab.announcements.properties import play
 
-pytestmark = pytest.mark.release  # takes 40 s for each case; CI has others of the kind
+pytestmark = [
+    pytest.mark.release,  # takes 40 s for each case; CI has others of the kind
+    pytest.mark.real_clock,  # floods
+]
 
 
 def test_a_server_without_its_route_back_pages_and_a_flood_does_not():

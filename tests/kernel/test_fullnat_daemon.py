@@ -317,6 +317,7 @@ def story(tmp_path: Path) -> Iterator[Story]:
 
 
 @pytest.mark.release  # CI has this in the soak test
+@pytest.mark.real_clock  # its clients never wait
 def test_no_connection_to_a_healthy_server_is_lost(story: Story) -> None:
     story.write()
     story.start()

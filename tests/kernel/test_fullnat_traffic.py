@@ -1,4 +1,7 @@
-"""FULLNAT with TOA carries ordinary traffic: both dataplanes and families, through a router on each side."""
+"""FULLNAT with TOA carries ordinary traffic: both dataplanes and families, through a router on each side.
+
+The cases of nftables need the test kernel too, because the reader of TOA is attached to the root cgroup.
+"""
 
 import contextlib
 import socket

@@ -124,6 +124,7 @@ async def test_the_counters_of_single_services_are_those_of_the_whole_table(plan
     }
 
 
+@pytest.mark.real_clock  # slices of work are bounded by time
 async def test_a_change_passes_a_reading_of_all_counters(plane: IpvsDataplane) -> None:
     await plane.apply(additions(large_table(200, 10)))
     reading = asyncio.create_task(plane.counters())
@@ -247,6 +248,7 @@ async def test_lost_answers_are_made_up_for(plane: IpvsDataplane) -> None:
     await small.close()
 
 
+@pytest.mark.real_clock  # slices of work are bounded by time
 async def test_a_read_that_is_given_up_leaves_the_dataplane_usable(plane: IpvsDataplane) -> None:
     several = [
         AddDestination(KEY, Destination(endpoint(f"10.0.{i // 200}.{i % 200 + 1}"))) for i in range(1000)
@@ -261,6 +263,7 @@ async def test_a_read_that_is_given_up_leaves_the_dataplane_usable(plane: IpvsDa
     assert len((await plane.read())[KEY].destinations) == 1000
 
 
+@pytest.mark.real_clock  # slices of work are bounded by time
 async def test_other_tasks_run_while_a_large_table_is_applied_and_read(plane, monkeypatch) -> None:
     monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
     wanted = large_table(200, 10)

@@ -9,7 +9,10 @@ from lab.load import VIP, Counts, LoadSite, Mix, configuration, fill_table
 
 from keepalive_py.lab.waiting import equal, eventually
 
-pytestmark = pytest.mark.release  # measures how soon something happens
+pytestmark = [
+    pytest.mark.release,  # measures how soon something happens
+    pytest.mark.real_clock,
+]
 
 LIMIT, BUCKETS = (Path(f"/proc/sys/net/netfilter/nf_conntrack_{name}") for name in ("max", "buckets"))
 FIXED = "conntrack_memory 0"

@@ -76,6 +76,7 @@ def started_again(daemon: Traced, interruption: Callable[[Traced], None]) -> lis
     [(stop_and_start, ("-I",)), (kill_and_start, ()), (upgrade_in_place, ())],
     ids=["stop -I", "kill -9", "upgrade"],
 )
+@pytest.mark.real_clock  # it counts the replies that come during a start
 def test_a_restart_under_load_loses_nothing_and_writes_nothing(
     interruption: Callable[[Traced], None], options: tuple[str, ...], topology: Topology, tmp_path: Path
 ) -> None:

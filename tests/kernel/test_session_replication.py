@@ -26,7 +26,8 @@ from keepalive_py.lab.scenarios import title
 from keepalive_py.lab.survival import STEPS, Load, Step, count_bytes, open_load, run_step
 from keepalive_py.lab.waiting import eventually
 
-pytestmark = pytest.mark.release  # CI has a sample
+IN_CI = ["drain and stop node"]  # no other step depends on it
+pytestmark = [pytest.mark.release(but=IN_CI), pytest.mark.real_clock(but=IN_CI)]  # clients that never wait
 
 
 @pytest.fixture(scope="module")

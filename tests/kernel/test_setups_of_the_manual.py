@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+import pytest
 from lab.guides import follow
 
 DOCS = Path(__file__).parents[2] / "docs"
@@ -39,6 +40,7 @@ def section(page, heading):
     return text
 
 
+@pytest.mark.real_clock  # the manual's commands expect the sync daemon to be quicker than a person
 def test_each_example_has_its_output(tmp_path):
     steps = (
         START,

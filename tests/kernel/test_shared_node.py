@@ -8,6 +8,8 @@ from lab.shared_node.limits import play_with_limits
 from lab.shared_node.properties import compare
 from releases.installation import Installation
 
+pytestmark = pytest.mark.real_clock  # floods
+
 STRAY_DATAGRAMS, UNFINISHED_HANDSHAKES, UDP_FLOWS = map(generate, (13, 14, 16))
 
 

@@ -121,6 +121,7 @@ def named(address: str) -> str:
 
 
 @pytest.mark.release  # measures how soon something happens
+@pytest.mark.real_clock
 @pytest.mark.parametrize(("method", "family"), WAYS)
 def test_a_server_that_dies_costs_no_more_than_the_detection_time(
     method: str, family: int, build: Callable[..., Topology], daemon_on: Callable[..., Daemon]
@@ -163,6 +164,7 @@ def lost_to_a_dead_server(topology: Topology, family: int) -> list[Attempt]:
 
 
 @pytest.mark.release  # measures how soon something happens
+@pytest.mark.real_clock
 def test_a_server_that_goes_silent_is_taken_out_as_well(
     build: Callable[..., Topology], daemon_on: Callable[..., Daemon]
 ) -> None:

@@ -43,6 +43,8 @@ bgp_announcer {{
 """
 WORDS = {"85abbdf": ("--roll-back", "rise")}
 
+pytestmark = pytest.mark.real_clock  # it counts the requests that come during an upgrade
+
 
 class Node:
     """A release with three real servers, of which the third is down."""

@@ -8,6 +8,7 @@ from keepalive_py.lab.waiting import equal
 from lab.chain import CHECK, SERVERS, ask, service
 
 
+@pytest.mark.real_clock  # its client never waits
 @pytest.mark.parametrize(("scheduler", "line"), [("wrr", "persistence_timeout 300"), ("sh", "")])
 def test_a_change_to_the_backups_and_back_refuses_no_client(chain, scheduler, line):
     # The checks go to the third server, so that the primary fails them and still answers.

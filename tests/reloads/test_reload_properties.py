@@ -18,7 +18,7 @@ def test_keywords_that_need_a_restart_are_refused():
     require_properties("restarts")
 
 
-@pytest.mark.release
+@pytest.mark.release  # CI has a sample in tests/kernel
 def test_random_pairs():
     require_properties("pairs", "8", "--members", "4")
 

@@ -1,6 +1,6 @@
 """Compare a shared node under overload with the plain kernel.
 
-    LIMIT=900 tests/kernel/boot env PYTHONPATH=tests python -m lab.shared_node 20 --dataplane ipvs
+    CLOCK=real LIMIT=900 tests/kernel/boot env PYTHONPATH=tests python -m lab.shared_node 20 --dataplane ipvs
     PYTHONPATH=tests python -m lab.shared_node 200 --pairs 6 --shrink-the-table-of-this-host
 
 The exit status is 1 if a quiet service loses more with our protections, or if a history has not filled the
