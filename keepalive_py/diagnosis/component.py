@@ -100,6 +100,9 @@ T = TypeVar("T")
 
 INTERVAL: Final = 1.0  # s between two runs of the monitors "forwarding", "DPVS" and "connections"
 INSPECTION_INTERVAL: Final = 2.0  # s between two runs of the monitor "network"
+# The same on a node that has had no client, no change and no such problem for IDLE_TIME.
+IDLE_INSPECTION_INTERVAL: Final = 10.0
+IDLE_TIME: Final = 30.0  # s
 # The share of one processor that each monitor may use. `Pace` lengthens the pause after a costly run.
 CPU_SHARE: Final = 0.01
 MAX_SAMPLE_PAUSE: Final = 20.0  # s; the alert rules take counters of handshakes that stand for 30 s as idle
@@ -171,6 +174,9 @@ class Diagnosis(Component):
 
         # Written by "network", and restarted by `configure`.
         self._batches = _Batches()
+        self._inspected_at = -math.inf
+        # When the node last had a change, a problem, or further batches. "connections" adds its traffic.
+        self._active_at = -math.inf
 
         # Written by "connections".
         self._half_open = HalfOpenTracker()
@@ -182,6 +188,7 @@ class Diagnosis(Component):
         self._refusing_servers = Refusals(self._dataplane.name)  # those that reset their clients' SYNs
         # The services that this node has used as a client while forwarding was off. "forwarding" reads them.
         self._used_locally = frozenset[ServiceKey]()
+        self._has_unsearched_sample = False  # a sample was taken after the last search for such servers
         # The two steps of `_watch_resets` read the counters of all servers. That is costly, so they have
         # their own rate limits, which a reload does not reset.
         self._suspects_pace = Pace(ROUTINE, share=CPU_SHARE, interval=0)
@@ -209,6 +216,7 @@ class Diagnosis(Component):
         if PoolChange.between(self._config, config) is None:
             self._batches.restart()
         self._config = config
+        self._active_at = time.monotonic()
         self._config_problems = merged(
             problem for _, problem in repaired_settings(self._source.diagnostics())
         )
@@ -258,6 +266,7 @@ class Diagnosis(Component):
     async def follow_pools(self, change: PoolChange) -> None:
         """Continue the monitors where they are. They reach the new servers in their normal order."""
         self._config = change.config
+        self._active_at = time.monotonic()
         self._config_problems = merged(
             problem for _, problem in repaired_settings(self._source.diagnostics())
         )
@@ -425,8 +434,9 @@ class Diagnosis(Component):
 
     async def _watch_network(self) -> float:
         """Examine the next batch of virtual servers, unless the daemon is busy with more urgent work."""
-        if registry.current().busy_period.is_on:
+        if registry.current().busy_period.is_on or self._can_skip_inspection():
             return 0.0
+        self._inspected_at = time.monotonic()
         config = self._config
         start = self._batches.next_start
         served = self._served.locations(time.monotonic()) if self._served else ()
@@ -445,7 +455,13 @@ class Diagnosis(Component):
             # Only clients can show that the address is routed, and a backup has none.
             problems = [problem for problem in problems if problem.kind != "address_hidden"]
         self._set_problems("network", merged(problems))
+        if problems or self._batches.next_start:
+            self._active_at = time.monotonic()
         return cost
+
+    def _can_skip_inspection(self) -> bool:
+        now = time.monotonic()
+        return now - self._active_at > IDLE_TIME and now - self._inspected_at < IDLE_INSPECTION_INTERVAL
 
     # ------------------------------------------------------------ "connections"
 
@@ -458,7 +474,7 @@ class Diagnosis(Component):
         def sample() -> tuple[Owners, list[Handshake]]:
             owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
             self._expired_syns.keep_only(lambda session: _gets_clients(table, owners.members(session)))
-            return owners, with_owners(self._sample_connections(), owners)
+            return owners, with_owners(self._sample_connections(table), owners)
 
         (owners, results), cost = await self._in_thread(sample)
         self._count_handshakes(results, owned)
@@ -470,7 +486,8 @@ class Diagnosis(Component):
 
     async def _watch_resets(self, table: Table, owned: frozenset[ServiceKey]) -> None:
         """Find the servers that may be refusing their clients, and then follow their counters."""
-        if self._suspects_pace.is_due:
+        if self._suspects_pace.is_due and (self._has_unsearched_sample or self._refusing_servers.watched):
+            self._has_unsearched_sample = False
             _, cost = await self._in_thread(
                 lambda: self._refusing_servers.find_suspects(table, self._half_open, owned.__contains__)
             )
@@ -491,14 +508,16 @@ class Diagnosis(Component):
             totals.setdefault(handshake.service, Counter())[handshake.result] += 1
         self._handshake_results = totals
 
-    def _sample_connections(self) -> list[tuple[Session, Result]]:
+    def _sample_connections(self, table: Table) -> list[tuple[Session, Result]]:
         """Return the handshakes that have ended since the last sample."""
         results: list[tuple[Session, Result]] = []
-        fingerprint = traffic_fingerprint(self._dataplane.name)  # changes with each packet; "" without IPVS
+        fingerprint = traffic_fingerprint(self._dataplane.name, table)
         may_have_new_traffic = not fingerprint or fingerprint != self._sampled_fingerprint
         if may_have_new_traffic or self._half_open.has_half_open:
             sample = self._expired_syns.add_to(read_sample(self._dataplane.name), time.monotonic())
             self._half_open.update(sample)
+            self._has_unsearched_sample = True
+            self._active_at = time.monotonic()
             self._clients.update(sample, time.monotonic())
             results = self._handshake_counter.update(sample, time.monotonic())
             if self._served is not None:

@@ -12,12 +12,18 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
+from keepalive_py.kernel.codecs.nft_frame import kind_of
 from keepalive_py.kernel.namespaces import thread_net
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import IPVS, Protocol
+from keepalive_py.plan.table import Table
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 
 SAMPLE_SIZE: Final = 2000  # entries
+# nftables has no total of all packets. The counters of more servers than this cost a good part of a sample.
+MAX_COUNTED_SERVERS: Final = 100
 HALF_OPEN: Final = frozenset(("SYN_RECV", "SYN_SENT", "SYNACK"))
 # The states that do not prove a completed handshake. CLOSE is one, because a reset may have refused the SYN.
 UNPROVEN: Final = HALF_OPEN | {"CLOSE", "NONE"}
@@ -45,13 +51,20 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
     return [session for session in sessions if session.protocol == Protocol.TCP and session.client_port]
 
 
-def traffic_fingerprint(dataplane: str) -> str:
-    """Return a text that changes with each packet through IPVS, or "" if there is no such text.
+def traffic_fingerprint(dataplane: str, table: Table) -> str:
+    """Return a text that changes with each packet of the services in `table`, or "" if there is no such text.
 
-    It is cheaper than a sample, so a caller can skip the sample while the text stays the same.
+    It is cheaper than a sample, for which the kernel walks through all hash buckets, even empty ones. So a
+    caller can skip the sample while the text stays the same. Blocks. Raises KeepaliveError, OSError.
     """
-    with contextlib.suppress(FileNotFoundError):
-        return (thread_net() / "ip_vs_stats_percpu").read_text() if dataplane == IPVS else ""
+    if dataplane == IPVS:
+        with contextlib.suppress(FileNotFoundError):
+            return (thread_net() / "ip_vs_stats_percpu").read_text()
+    elif sum(len(entry.destinations) for entry in table.values()) <= MAX_COUNTED_SERVERS:
+        with contextlib.closing(NamedTable(SERVICES_TABLE)) as rules:
+            return repr(
+                {kind.name: rules.counters(kind.packets) for kind in dict.fromkeys(map(kind_of, table))}
+            )
     return ""
 
 

@@ -8,6 +8,7 @@ from collections import Counter
 from contextlib import closing
 from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from lab import firewall
@@ -19,7 +20,7 @@ from strategies import loaded
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.ctl import main
 from keepalive_py.diagnosis import component
-from keepalive_py.diagnosis.half_open import read_sample
+from keepalive_py.diagnosis.half_open import read_sample, traffic_fingerprint
 from keepalive_py.diagnosis.host import sysctl_command
 from keepalive_py.kernel import nft_tracer
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS
@@ -68,6 +69,19 @@ def examine(chain, *words):
 
 def entries(chain, state):
     return [each.state for each in chain.node.call(read_sample, "nftables")].count(state)
+
+
+def test_only_packets_of_the_services_call_for_a_new_sample(chain):
+    chain.run(service(4, 80), service(6, 80))
+    keys = [ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address(VIP[4]), 80))]
+    keys.append(ServiceKey(Family.INET6, Protocol.TCP, Endpoint(ip_address(VIP[6]), 80)))
+    table = dict.fromkeys(keys, SimpleNamespace(destinations={}))
+    seen = [chain.node.call(traffic_fingerprint, "nftables", table) for _ in range(2)]
+    assert seen[0] == seen[1] != ""
+    for version in (4, 6):
+        assert request(chain.client, VIP[version])
+        seen.append(chain.node.call(traffic_fingerprint, "nftables", table))
+    assert len(set(seen)) == 3
 
 
 def test_the_order_of_handshakes_decides_and_not_their_number(chain):

@@ -328,7 +328,10 @@ class Capacity(Component):
         # In a busy period, clients wait for urgent work of the daemon, such as a large repair of the table.
         if self._registry.busy_period.is_on and not is_under_pressure:
             return False
-        return self._schedule.is_sample_due(time.monotonic(), usage.entries, is_urgent=is_under_pressure)
+        has_room = table_ratio < problems.TREND_RATIO and not self._shortenings
+        return self._schedule.is_sample_due(
+            time.monotonic(), usage.entries, is_urgent=is_under_pressure, has_room=has_room
+        )
 
     def _is_exact_scan_due(self) -> bool:
         lacks_ports = (

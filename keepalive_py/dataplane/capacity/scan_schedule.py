@@ -20,6 +20,8 @@ from keepalive_py.dataplane.capacity.counts import Scan
 from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, PORTS_WARNING_RATIO
 
 ROUTINE_INTERVAL: Final = 10.0  # s between two samples while the number of entries stays level
+# The same for a nearly empty table. Its sample is no cheaper, because the kernel walks through all buckets.
+IDLE_INTERVAL: Final = 30.0
 NOTABLE_CHANGE: Final = AVAILABLE_PORTS // 50  # entries that have come or gone since the last sample
 # A pause is the processor time of the previous reading, multiplied by one of these factors.
 LEVEL_PAUSE: Final = 500  # after a sample, while nothing changes
@@ -40,7 +42,8 @@ class ScanSchedule:
         self._exact_scan_at = 0.0
         self._exact_scan_cost = 0.0
 
-    def is_sample_due(self, now: float, entries: int, *, is_urgent: bool) -> bool:
+    def is_sample_due(self, now: float, entries: int, *, is_urgent: bool, has_room: bool = False) -> bool:
+        """`has_room` says that the table is far from its limit, and that no timeout is shortened."""
         if self._sampled_at is None:
             return True
         can_make_up_exact_scan = self._is_exact_scan_postponed and self.is_exact_scan_due(
@@ -50,6 +53,8 @@ class ScanSchedule:
             pause = URGENT_PAUSE * self._sample_cost
         elif can_make_up_exact_scan or abs(entries - self._sampled_entries) >= NOTABLE_CHANGE:
             pause = SAMPLE_PAUSE * self._sample_cost
+        elif has_room and max(entries, self._sampled_entries) < NOTABLE_CHANGE:
+            pause = IDLE_INTERVAL
         else:
             pause = max(ROUTINE_INTERVAL, LEVEL_PAUSE * self._sample_cost)
         return now >= self._sampled_at + pause

@@ -386,6 +386,15 @@ def test_a_postponed_exact_scan_causes_no_sample_before_it_is_due():
     assert schedule.is_sample_due(140, 5000, is_urgent=False)
 
 
+def test_a_nearly_empty_table_is_sampled_rarely_until_it_grows():
+    schedule = ScanSchedule()
+    schedule.note_sample(100, cost=0.01, entries=50)
+    assert not schedule.is_sample_due(129, 60, is_urgent=False, has_room=True)
+    assert schedule.is_sample_due(130, 60, is_urgent=False, has_room=True)
+    assert schedule.is_sample_due(101, 2000, is_urgent=False, has_room=True)
+    assert schedule.is_sample_due(110, 60, is_urgent=False, has_room=False)
+
+
 def test_a_reading_is_followed_by_a_pause_in_proportion_to_its_cost():
     schedule = ScanSchedule()
     assert schedule.is_sample_due(0, 0, is_urgent=False)

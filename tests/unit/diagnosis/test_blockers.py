@@ -49,6 +49,7 @@ def kernel(monkeypatch):
     """A table that counts as the kernel's, on a host without forwarding and without connections."""
     monkeypatch.setattr(component, "is_forwarding_off", lambda family: True)
     monkeypatch.setattr(component, "read_sample", lambda dataplane: [])
+    monkeypatch.setattr(component, "traffic_fingerprint", lambda dataplane, table: "")
     monkeypatch.setattr(component, "INSPECTION_INTERVAL", 1e6)
     monkeypatch.setattr(
         "keepalive_py.dataplane.nftables.component.NftablesOptions._update", lambda *_: asyncio.sleep(0)
@@ -116,6 +117,23 @@ def test_a_program_keeps_the_addresses_on_which_it_listens(protocol, address, po
 
 
 @pytest.mark.slow
+async def test_an_idle_node_skips_samples_and_inspections_until_a_client_comes(kernel, monkeypatch):
+    calls = []
+    monkeypatch.setattr(component, "INSPECTION_INTERVAL", 0.01)
+    monkeypatch.setattr(component, "IDLE_INSPECTION_INTERVAL", 1e6)
+    monkeypatch.setattr(component, "IDLE_TIME", 0.05)
+    monkeypatch.setattr(component.Pace, "after", lambda pace, cost: pace.pause)
+    monkeypatch.setattr(component, "traffic_fingerprint", lambda *_: calls.append("look") or "none")
+    monkeypatch.setattr(component, "read_sample", lambda _: calls.append("sample") or [])
+    monkeypatch.setattr(component, "_inspect", lambda *_: calls.append("inspect") or [])
+    async with run_daemon(service(f"{A} 80", "DR"), sockets=False, dataplane=kernel):
+        await until(lambda: "inspect" in calls and calls[-30:] == ["look"] * 30)
+        assert calls.count("sample") == 1
+        calls.clear()
+        monkeypatch.setattr(component, "traffic_fingerprint", lambda *_: str(len(calls)))
+        await until(lambda: {"sample", "inspect"} <= set(calls))
+
+
 async def test_an_explicit_memory_dataplane_asks_nothing_of_the_host(kernel):
     async with run_daemon(ANNOUNCER + service(f"{A} 80"), sockets=False) as lb:
         assert (blockers(lb), kinds(lb)) == ([], [])
