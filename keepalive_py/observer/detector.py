@@ -377,6 +377,11 @@ class FailureDetector:
                 if others and target in others and self.members.of(suspect) and self.members.of(target):
                     self._on_other_server_passed(step, suspect, target, took)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether a poll in which no client waits would change nothing."""
+        return not (self._active or self._waiting)
+
     def has_distant(self, targets: Iterable[Target], now: float) -> bool:
         """Return whether the usual wait for one of these targets would delay its examination."""
         return any(self._answers.usual_wait(target.host, now) > MIN_SYN_AGE for target in targets)

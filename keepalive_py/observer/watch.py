@@ -139,6 +139,8 @@ class Watch:
 
     async def poll(self) -> None:
         waiting = await self._source.waiting()
+        if not waiting and self._detector.is_idle and not self._postponed:
+            return
         # Where this node itself drops SYNs, for lack of conntrack entries or ports, the server is not to
         # blame.
         overload = registry.current().overload

@@ -12,7 +12,6 @@ them with `do`, `keep` or `start`. A failure that is over when it is logged is a
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
@@ -246,14 +245,17 @@ class Condition:
             has_raised = self._failure is not None
             if self.problems and (has_raised or delay is None):
                 delay = self._back_off_delay = next_pause(self._back_off_delay)
-            # With `every` 0 the attempt does its own waiting. Just yield then: `asyncio.timeout` would cost
-            # three iterations of the event loop.
-            if delay == 0:
+            if delay == 0:  # the attempt does its own waiting, so just yield
                 await asyncio.sleep(0)
+            elif delay is None:
+                await woken.wait()
             else:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(delay):
-                        await woken.wait()
+                # This costs less than `asyncio.timeout`, which cancels the task and raises two exceptions.
+                timer = asyncio.get_running_loop().call_later(delay, woken.set)
+                try:
+                    await woken.wait()
+                finally:
+                    timer.cancel()
             woken.clear()
             with log.guard(failure.kind):
                 await self._attempt(attempt, failure)

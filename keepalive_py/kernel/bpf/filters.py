@@ -8,7 +8,7 @@ and still see all packets. The functions block and raise KernelError, WireError 
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from keepalive_py.errors import KernelError
@@ -96,11 +96,13 @@ def detach(interfaces: Iterable[Interface], direction: int = INGRESS) -> None:
                 raise
 
 
-def find_attached(interfaces: Iterable[Interface], direction: int = INGRESS) -> set[int]:
+def find_attached(interfaces: Collection[Interface], direction: int = INGRESS) -> set[int]:
     """Return the indexes of the interfaces that have our filter."""
-    indexes = set()
-    for interface in interfaces:
-        with iproute(f"read the filters of {interface.name}") as route:
+    indexes = set[int]()
+    if not interfaces:
+        return indexes
+    with iproute("read the filters of the interfaces") as route:  # opening it costs more than a request
+        for interface in interfaces:
             filters = route.get_filters(index=interface.ifindex, parent=direction)
             # The upper 16 bits of `info` are the filter's priority.
             if any(entry["handle"] == HANDLE and entry["info"] >> 16 == TC_PRIORITY for entry in filters):
