@@ -21,6 +21,7 @@ SERVERS = ("10.0.0.11", "10.0.0.12", "10.0.0.13")
 PORT = 7000
 VIPS = {"shop": "10.0.0.101", "blog": "10.0.0.102"}  # by service
 ETCD_URL = "http://10.0.0.254:2379"
+SERVICES_FILE = "services.conf"
 LIMIT = 90.0  # seconds for a command, or until a master serves
 TARGET_FIELDS = ("server", "service", "vip", "node")
 REQUESTS = 2 * len(SERVERS)  # with `rr`, these reach every server
@@ -65,9 +66,14 @@ class _Answer(asyncio.Protocol):
 
 
 class Site:
-    """Nodes are numbered from 0. `programs` has for each the directory of its commands, or None for ours."""
+    """Nodes are numbered from 0. `programs` has for each the directory of its commands, or None for ours.
 
-    def __init__(self, directory, kind, programs=(None, None)):
+    The services are in a file of their own, `services_file`, which a cluster can share. `options` are more
+    options of the daemons.
+    """
+
+    def __init__(self, directory, kind, programs=(None, None), options=()):
+        self._options = options
         self.kind = kind
         self.nodes = range(1 if kind == "node" else 2)
         self.masters = {"shop": 0, "blog": 1 if kind in ("pair", "cluster") else 0}  # while all is well
@@ -136,27 +142,44 @@ class Site:
     def _start_daemon(self, node, host, directory, programs):
         directory.mkdir()
         options = ("-G", "--dataplane", "nftables", "--state-directory", str(directory / "state"))
-        daemon = KeepalivePy(host, directory, options=options)
+        daemon = KeepalivePy(host, directory, options=(*options, *self._options))
         if programs is not None:
             daemon.program = str(programs / "keepalive-py")
-        blocks = [f"local_address_group local {{\n    10.200.0.{node + 1}\n}}\n", *map(virtual_server, VIPS)]
+        services = directory / SERVICES_FILE
+        services.write_text("".join(map(virtual_server, VIPS)))
+        blocks = [f"local_address_group local {{\n    10.200.0.{node + 1}\n}}\n", f"include {services}\n"]
         if self.kind != "node":
             for number, (service, master) in enumerate(self.masters.items(), 1):
                 blocks.append(vrrp_instance(number, service, master == node))
         if self.kind == "cluster":
-            blocks.append(f"cluster {{\n    name web\n    node lb{node}\n    endpoint {ETCD_URL}\n}}\n")
+            lines = (
+                "name web",
+                f"node lb{node}",
+                f"endpoint {ETCD_URL}",
+                f"config_file {services}",
+                "settle_time 0.5",
+            )
+            blocks.append("cluster {\n" + "".join(f"    {line}\n" for line in lines) + "}\n")
         daemon.config.write_text("".join(blocks))
         self.daemons.append(daemon)
         self._closing.callback(lambda: daemon.child and daemon.stop())
         daemon.start_and_wait()
 
-    def start_command(self, node, line):
-        """Start `keepalive-ctl` with the arguments of a shell's command line."""
+    def services_file(self, node):
+        return self.daemons[node].directory / SERVICES_FILE
+
+    def start_command(self, node, line, terminal=None):
+        """Start `keepalive-ctl` with the arguments of a shell's command line. `terminal` is a descriptor."""
         daemon = self.daemons[node]
         words = [Path(daemon.program).with_name("keepalive-ctl"), *shlex.split(line)]
         environment = {"KEEPALIVE_CONTROL": str(daemon.control), "PYTHONUNBUFFERED": "1"}
         return subprocess.Popen(
-            words, env=environment, text=True, stdout=subprocess.PIPE, stderr=subprocess.PIPE
+            words,
+            env=environment,
+            text=True,
+            stdin=terminal,
+            stdout=terminal or subprocess.PIPE,
+            stderr=subprocess.PIPE,
         )
 
     def command(self, node, line):
@@ -167,6 +190,13 @@ class Site:
     def forget_neighbours(self):
         """A node that has given an address up still forwards what a client with a stale ARP entry sends."""
         self._client.ip("neighbour flush dev eth0")
+
+    def connect(self, service):
+        """Return a connection that stays open, and the server that has answered it."""
+        connection = self._closing.enter_context(self._client.call(socket.socket))
+        connection.settimeout(LIMIT)
+        connection.connect((VIPS[service], 80))
+        return connection, connection.recv(100).decode().split()[0]
 
     def request(self, service):
         """Return the node and the server that answer a new connection, or None."""
