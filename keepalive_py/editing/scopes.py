@@ -124,6 +124,11 @@ def declaration(grammar: Grammar, name: str) -> Keyword:
             raise EditError(f"give the value of `{name}` apart from the keyword")
         if not name:
             raise EditError(f"a keyword of {grammar.title} is missing in the path")
+        for block, option in (("real_server", "--server"), ("virtual_server", "--service")):
+            if block in grammar.blocks and grammar.blocks[block].find(name):
+                raise EditError(
+                    f"`{name}` is not a keyword of {grammar.title}: name its {block} with {option}"
+                )
         suggestion = nearest(name, grammar.current_names)
         hint = f"did you mean `{suggestion}`?" if suggestion else f"see `keepalive-ctl config keyword {name}`"
         raise EditError(f"`{name}` is not a keyword of {grammar.title}: {hint}")

@@ -7,7 +7,8 @@ from lab.jobs.history import play
 from lab.jobs.site import KINDS, SERVERS, VIPS, Site
 from releases.installation import Installation
 
-from keepalive_py.lab.waiting import equal
+from keepalive_py.lab.daemons import KeepalivePy
+from keepalive_py.lab.waiting import equal, eventually
 
 A = SERVERS[0]
 # Each command of a script, and whether the server gets clients after it.
@@ -51,3 +52,29 @@ def test_released_scripts_work_on_each_node_of_a_mixed_cluster(release, tmp_path
         for line in (f"disable {A} --reason disk", f"drain {A}", f"undrain {A}", f"disable {SERVERS[1]}"):
             assert site.command(0, line).returncode == 0
         equal(lambda: site.observe("blog"), (1, {SERVERS[2]}), within=30, what="the older node")
+
+
+def test_the_known_peers_and_a_kept_list_of_0_9_survive_an_upgrade_and_the_way_back(tmp_path):
+    released = Installation(tmp_path / "venv", "22a717c").bin
+    with contextlib.closing(Site(tmp_path, "pair", (released, None))) as site:
+        daemon, services = site.daemons[0], site.services_file(0)
+        peers = daemon.directory / "state/vrrp-peers.json"
+        eventually(peers.exists, within=30, what="the file of known peers")
+        site.daemons[1].stop()
+        text = services.read_text().replace("name shop\n", "name shop\nwaddr_group_name office\n")
+        services.write_text("allow_address_group office {\n10.9.0.0/24\n}\n" + text)
+        assert site.command(0, "reload").returncode == 0
+        services.write_text("allow_address_group office {\n}\n" + text)
+        known_peers = peers.read_text()
+
+        for program in (daemon.program, KeepalivePy.program, daemon.program):
+            assert daemon.stop() == 0
+            daemon.program = program
+            daemon.start_and_wait()
+            site.wait_served({"blog": 0})
+            kinds = {problem["kind"] for problem in daemon.status()["problems"]}
+            assert ("access_list_kept" in kinds, "stored_data_unreadable" in kinds) == (True, False), program
+            assert (site.request("shop"), peers.read_text()) == (None, known_peers), program
+            # Each release saves a generation with the kept list, for the next one to read.
+            services.write_text(services.read_text() + "# edited\n")
+        assert site.command(0, "drain --node --wait 1s").returncode == 1

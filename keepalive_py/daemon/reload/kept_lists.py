@@ -39,7 +39,7 @@ SUFFIX: Final = " (kept)"
 KEPT_CODE: Final = "kept-list"  # replaces the code of a diagnostic whose effect a kept list prevents
 LIST_CODES: Final = ("empty-allow-list", "unknown-group", "incomplete-list")
 KEPT_REMEDY: Final = (
-    "restore the list or remove `waddr_group_name`, and reload; "
+    "restore the list, or remove `waddr_group_name` if a file still has it, and reload; "
     "`keepalive-ctl reload --confirm` drops the kept list, which can admit all clients"
 )
 

@@ -572,6 +572,15 @@ def test_an_edit_accepts_what_a_reload_accepts(run, words):
     assert "`-t` fails" in text or ctl.main(["config", "check", str(MAIN)]) == 0, text
 
 
+def test_a_keyword_of_an_inner_block_is_refused_with_the_option_that_selects_it(run):
+    for words, option in (
+        (("HTTP_GET/url/path", "/", "--service", SHOP), "--server"),
+        (("lb_algo", "rr"), "--service"),
+    ):
+        status, text = run("set", *words)
+        assert (status, f"with {option}" in text) == (1, True), text
+
+
 def test_an_edit_does_not_drop_a_line_whose_default_changes_the_service(run):
     MAIN.write_text(pool(TCP, TCP, ports=(80, 80)).replace("NAT", "DR"))
     status, text = run("unset", "lb_kind", "--service", SHOP)
