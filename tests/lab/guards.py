@@ -359,7 +359,9 @@ def missing_on_the_host(case):
 @guard("new-pair")
 def turn_to_multicast(case):
     peers = "unicast_peer {\n10.0.0.3\n}\n"
-    instance = f"vrrp_instance third {{\ninterface eth0\nvirtual_router_id 9\n{peers}"
+    instance = (
+        f"vrrp_instance third {{\ninterface eth0\nvirtual_router_id 9\nunicast_src_ip 10.0.0.2\n{peers}"
+    )
     case.append(instance + "virtual_ipaddress {\n10.0.0.109/32\n}\n}\n")
     case.succeeds("reload")
     yield
@@ -399,8 +401,8 @@ def unmatched_extension(case):
 @guard()
 def unsupported_by_the_dataplane(case):
     yield
-    case.edit("lvs_sched rr", "lvs_sched lblcr")
-    case.refuses_reload("lblcr")
+    case.append("global_defs {\nlvs_sync_daemon eth0\n}\n")
+    case.refuses_reload("does not work with")
 
 
 @guard()
