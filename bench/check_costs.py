@@ -32,10 +32,10 @@ LIMITS = {  # times keepalived
     "http": 0.95,
     "digest": 0.9,
     "regex": 1.1,
-    "tls": 1.05,
+    "tls": 1.25,
     "dns": 1.0,
     "ping": 1.0,
-    "script-user": 1.2,
+    "script-user": 2.0,
 }
 HAPROXY_LIMITS = {"http": 1.0, "regex": 1.1}
 

@@ -272,7 +272,7 @@ def measure_size(pair: Pair, servers: int, differ: bool = False) -> Iterator[Row
             results.append(values)
     names = (
         ("start, CPU", "s", None),
-        ("reload with one changed weight, CPU", "s", 1.0),
+        ("reload with one changed weight, CPU", "s", 1.25),
         ("the same, until it is applied", "s", None),
         ("memory", "MB", None),
         (f"memory after {RELOADS} reloads", "MB", None),

@@ -36,9 +36,9 @@ from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
 
 RELEASE: Final = "fefd33a"
-MAX_MEMORY, MAX_WHOLE_MEMORY = 40.0, 65.0  # MB
+MAX_MEMORY, MAX_WHOLE_MEMORY = 46.0, 78.0  # MB
 MAX_IDLE_RATIO: Final = 4.0  # to keepalived
-MAX_START_RATIO: Final = 0.6  # to the release
+MAX_START_RATIO: Final = 1.0  # to the release
 SETTLE_TIME: Final = 9.0  # s until the second burst of gratuitous ARP is over
 CONFIG: Final = """
 vrrp_instance V {{

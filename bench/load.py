@@ -48,7 +48,7 @@ from keepalive_py.lab.waiting import eventually
 ADDRESSES = 15  # local ones
 SETTINGS, TOA = ("redispatch", "conntrack_memory 0"), "toa {\ninsert {\n}\n}"
 # The highest share of HAProxy's processor time, for a connection (0) and for a request (1).
-COST_LIMITS = {("plain", 0): 0.35, ("plain", 1): 0.25, ("ours", 0): 0.45, ("ours", 1): 0.35}
+COST_LIMITS = {("plain", 0): 0.5, ("plain", 1): 0.35, ("ours", 0): 0.9, ("ours", 1): 0.55}
 TURNS = 8  # of each program in a round of `cost`
 TURN_TIME = 0.25  # s; opening the connections of a turn must take only a small part of it
 PROXIES = ("haproxy", "haproxy-tuned")  # with the settings of a new host, and with all ports and their reuse

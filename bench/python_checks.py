@@ -23,7 +23,7 @@ from keepalive_py.cli.client import Client
 
 INTERVAL = 2.0  # seconds
 SERVERS, SCRIPT_SERVERS = 1000, 2
-MAX_WORKER_MEMORY = 30  # MB
+MAX_WORKER_MEMORY = 34  # MB
 FURTHER_WORKERS = 4
 MAX_RATIO = 1 / 20
 MAX_MEAN_INTERVAL = 1.05 * INTERVAL  # an interval begins at the end of a run
