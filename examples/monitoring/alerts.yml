@@ -5,6 +5,29 @@
 groups:
   - name: keepalive_py
     rules:
+      # The share of the requests through a virtual address that have failed in the last minute.
+      - record: keepalive:failed_from_outside
+        expr: 1 - avg by (instance) (avg_over_time(probe_success{job="keepalive_py_outside"}[1m]))
+
+      # Failures that end within a minute, as until a check removes a server, do not page.
+      - alert: ServiceFailsFromOutside
+        expr: >-
+          avg_over_time(keepalive:failed_from_outside[2m]) > 0.04
+          and min_over_time(keepalive:failed_from_outside[2m]) > 0
+          and keepalive:failed_from_outside offset 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests for {{ $labels.instance }} fail"
+          runbook: "docs/runbook.md#requests-fail-from-outside"
+
+      - alert: OutsideProbeDown
+        expr: max by (instance) (up{job="keepalive_py_outside"}) == 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "blackbox_exporter does not answer, so nothing watches {{ $labels.instance }} from outside"
+          runbook: "docs/runbook.md#requests-fail-from-outside"
+
       # The nodes of each VRRP address. A node that does not respond stays a member.
       - record: keepalive:vrrp_member
         expr: >-
@@ -21,10 +44,51 @@ groups:
       - record: keepalive:standby
         expr: keepalive:vrrp_member_with_all_services unless on (instance) keepalive_vrrp_master == 1
 
-      - alert: VrrpNoMaster
+      # The nodes whose addresses are all drained from BGP. One that does not respond stays as it was last seen.
+      - record: keepalive:drained
         expr: >-
-          group by (vip) (keepalive:vrrp_member)
-          unless on (vip) (keepalive_vrrp_master + keepalive_vrrp_other_master > 0)
+          group by (instance) (keepalive_vip_state{state=~"draining|withdrawn"})
+          unless on (instance) keepalive_vip_state{state!~"draining|withdrawn"}
+          unless on (instance) keepalive_vrrp_master == 1
+          or (keepalive:drained and on (instance) up{job="keepalive_py"} == 0)
+
+      # The addresses that a node announces, and for which it has a routing daemon and a session.
+      - record: keepalive:announced
+        expr: >-
+          keepalive_vip_state{state=~"announced|last_resort|draining"} == 1
+          unless on (instance) max by (instance) (
+            keepalive_bgp_session_established unless keepalive_bgp_session_needed == 0
+          ) == 0
+          unless on (instance) keepalive_problem{kind="routing_daemon_silent"} > 0
+
+      # The nodes without a routing daemon, all of whose addresses other nodes announce.
+      - record: keepalive:out_of_bgp
+        expr: >-
+          group by (instance) (keepalive_problem{kind="routing_daemon_silent"} > 0)
+          and on (instance) keepalive_vip_state
+          unless on (instance) (keepalive_vip_state unless on (vip) keepalive:announced)
+
+      # The next three are 0 or 1 for each address. Grafana's tiles add them up.
+      - record: keepalive:vip_announced_nowhere
+        expr: >-
+          (group by (vip) (keepalive_vip_state) unless on (vip) keepalive:announced)
+          or 0 * group by (vip) (keepalive_vip_state)
+
+      - record: keepalive:vip_without_master
+        expr: >-
+          (group by (vip) (keepalive:vrrp_member)
+            unless on (vip) (keepalive_vrrp_master + keepalive_vrrp_other_master > 0))
+          or 0 * group by (vip) (keepalive:vrrp_member)
+
+      - record: keepalive:vip_with_two_masters
+        expr: >-
+          group by (vip) (
+            sum by (vip) (keepalive_vrrp_master{vip!=""}) > 1
+            or max by (vip) (keepalive_vrrp_master * keepalive_vrrp_other_master) == 1)
+          or 0 * group by (vip) (keepalive:vrrp_member)
+
+      - alert: VrrpNoMaster
+        expr: keepalive:vip_without_master == 1
         for: 1m
         labels: {severity: page}
         annotations:
@@ -33,9 +97,7 @@ groups:
           description: "Run keepalive-ctl vrrp on its nodes for the reason."
 
       - alert: VrrpTwoMasters
-        expr: >-
-          sum by (vip) (keepalive_vrrp_master{vip!=""}) > 1
-          or max by (vip) (keepalive_vrrp_master * keepalive_vrrp_other_master) == 1
+        expr: keepalive:vip_with_two_masters == 1
         for: 1m
         labels: {severity: page}
         annotations:
@@ -69,6 +131,7 @@ groups:
         expr: >-
           up{job="keepalive_py"} == 0
           unless on (instance) keepalive:standby
+          unless on (instance) keepalive:drained
         for: 2m
         labels: {severity: page}
         annotations:
@@ -76,10 +139,30 @@ groups:
           runbook: "docs/runbook.md#keepalive-ctl-says-no-daemon-answers"
           description: "Its IPVS table still balances, but failed servers stay in it."
 
+      - alert: DrainedNodeDown
+        expr: up{job="keepalive_py"} == 0 and on (instance) keepalive:drained
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} is drained, and does not respond"
+          runbook: "docs/runbook.md#take-a-node-out-for-maintenance"
+
+      - alert: VersionDiffers
+        expr: >-
+          keepalive_problem{kind="version_differs", severity="warning"} > 0
+          unless on (instance) keepalive:standby
+          unless on (instance) keepalive:drained
+        for: 2m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} runs another configuration than the cluster"
+          runbook: "docs/problems.md#version_differs"
+
       - alert: CriticalProblem
         expr: >-
           keepalive_problem{severity="critical", kind!~"vrrp_(no_master|second_master|advert_refused)"} > 0
           unless on (instance) keepalive:standby
+          unless (keepalive_problem{kind="no_route_to_client"} and on (instance) keepalive:out_of_bgp)
         for: 1m
         labels: {severity: page}
         annotations:
@@ -231,8 +314,11 @@ groups:
           summary: "the kernel of {{ $labels.instance }} refuses {{ $value }} changes of the IPVS table"
           runbook: "docs/problems.md#step_refused"
 
+      # With the nftables dataplane, each reload of the firewall may cause a repair, so only frequent ones count.
       - alert: IpvsChangedByOthers
-        expr: increase(keepalive_ipvs_repairs_total[1h]) > 0
+        expr: >-
+          increase(keepalive_ipvs_repairs_total[1h]) > 0
+          unless (changes(keepalive_ipvs_repairs_total[1h]) < 4 and on (instance) keepalive_dataplane_info{name="nftables"})
         labels: {severity: ticket}
         annotations:
           summary: "another program changed the IPVS table of {{ $labels.instance }}; it was repaired"
@@ -303,15 +389,7 @@ groups:
           runbook: "docs/runbook.md#an-address-is-not-announced"
 
       - alert: AddressAnnouncedNowhere
-        expr: >-
-          count by (vip) (keepalive_vip_state)
-          unless on (vip) (
-            keepalive_vip_state{state=~"announced|last_resort|draining"} == 1
-            unless on (instance) max by (instance) (
-              keepalive_bgp_session_established unless keepalive_bgp_session_needed == 0
-            ) == 0
-            unless on (instance) keepalive_problem{kind="routing_daemon_silent"} > 0
-          )
+        expr: keepalive:vip_announced_nowhere == 1
         for: 1m
         labels: {severity: page}
         annotations:
@@ -326,8 +404,16 @@ groups:
           summary: "uplink {{ $labels.uplink }} of {{ $labels.instance }} is down"
           runbook: "docs/problems.md#uplink_not_up"
 
+      - alert: RoutingDaemonLost
+        expr: keepalive:out_of_bgp
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "the routing daemon of {{ $labels.instance }} does not answer; other nodes announce its addresses"
+          runbook: "docs/problems.md#routing_daemon_silent"
+
       - alert: AllUplinksDown
-        expr: max by (instance) (keepalive_uplink_up) == 0
+        expr: max by (instance) (keepalive_uplink_up) == 0 unless on (instance) keepalive:out_of_bgp
         for: 30s
         labels: {severity: page}
         annotations:
@@ -339,6 +425,7 @@ groups:
           group by (instance) (keepalive_problem{kind="default_route_not_learned", severity="warning"} > 0)
           and on (instance) (
             keepalive_uplink_up == 0 or (keepalive_bgp_session_established == 0 unless keepalive_bgp_session_needed == 0))
+          unless on (instance) keepalive:out_of_bgp
         for: 1m
         labels: {severity: page}
         annotations:

@@ -619,3 +619,75 @@ tests:
               summary: "lb1 has lost an uplink, and its default route may still send replies there"
               runbook: "docs/problems.md#default_route_not_learned"
               description: "Run keepalive-ctl status for the command that deletes that route."
+
+  - name: a tenth of failed requests pages after two minutes; half of them for 40 s do not
+    interval: 5s
+    input_series:
+      - {series: 'probe_success{job="keepalive_py_outside", instance="lasting", probe="a"}', values: "1x59 0 1x8 0 1x8 0 1x8 0 1x8 0 1x8"}
+      - {series: 'probe_success{job="keepalive_py_outside", instance="brief", probe="a"}', values: "1x59 0 1 0 1 0 1 0 1 1x60"}
+    promql_expr_test:
+      - expr: group by (instance) (max_over_time(ALERTS{alertname="ServiceFailsFromOutside"}[8m]))
+        eval_time: 8m
+        exp_samples: [{labels: '{instance="lasting"}', value: 1}]
+
+  - name: a node that stops answering pages, unless it was drained
+    interval: 30s
+    input_series:
+      - {series: 'up{job="keepalive_py", instance="lb1"}', values: "1x3 0x40"}
+      - {series: 'up{job="keepalive_py", instance="lb2"}', values: "1x3 0x40"}
+      - {series: 'keepalive_vip_state{instance="lb1", vip="192.0.2.10", state="withdrawn"}', values: "1x3 stale"}
+      - {series: 'keepalive_vip_state{instance="lb2", vip="192.0.2.10", state="withdrawn"}', values: "1x3 stale"}
+      - {series: 'keepalive_vip_state{instance="lb2", vip="192.0.2.11", state="announced"}', values: "1x3 stale"}
+    promql_expr_test:
+      - expr: group by (alertname, instance, severity) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="DrainedNodeDown", instance="lb1", severity="ticket"}', value: 1}
+          - {labels: '{alertname="BalancerDown", instance="lb2", severity="page"}', value: 1}
+
+  - name: a lost routing daemon is a ticket while another node announces
+    interval: 30s
+    input_series:
+      - {series: 'keepalive_vip_state{instance="lb1", vip="192.0.2.10", state="not_announced"}', values: "1x20"}
+      - {series: 'keepalive_problem{instance="lb1", kind="routing_daemon_silent", severity="warning"}', values: "1x20"}
+      - {series: 'keepalive_problem{instance="lb1", kind="no_route_to_client", severity="critical"}', values: "1x20"}
+      - {series: 'keepalive_uplink_up{instance="lb1", uplink="left"}', values: "0x20"}
+      - {series: 'keepalive_vip_state{instance="lb2", vip="192.0.2.10", state="announced"}', values: "1x8 stale"}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing", alertname!="UplinkDown"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="RoutingDaemonLost"}', value: 1}]
+      - expr: group by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="AddressAnnouncedNowhere"}', value: 1}
+          - {labels: '{alertname="AllUplinksDown"}', value: 1}
+          - {labels: '{alertname="CriticalProblem"}', value: 1}
+
+  - name: another text than the cluster's pages after two minutes
+    interval: 30s
+    input_series:
+      - {series: 'keepalive_problem{instance="lb1", kind="version_differs", severity="warning"}', values: "1x10"}
+    alert_rule_test:
+      - {eval_time: 90s, alertname: VersionDiffers}
+      - eval_time: 2m
+        alertname: VersionDiffers
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1, kind: version_differs}
+            exp_annotations:
+              summary: "lb1 runs another configuration than the cluster"
+              runbook: "docs/problems.md#version_differs"
+
+  - name: one flush of the ruleset opens no ticket; frequent ones and a change of IPVS do
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_ipvs_repairs_total{instance="flushed"}', values: "0x5 9x15"}
+      - {series: 'keepalive_dataplane_info{instance="flushed", name="nftables"}', values: "1x20"}
+      - {series: 'keepalive_ipvs_repairs_total{instance="often"}', values: "0+9x20"}
+      - {series: 'keepalive_dataplane_info{instance="often", name="nftables"}', values: "1x20"}
+      - {series: 'keepalive_ipvs_repairs_total{instance="ipvs"}', values: "0x5 1x15"}
+      - {series: 'keepalive_dataplane_info{instance="ipvs", name="ipvs"}', values: "1x20"}
+    promql_expr_test:
+      - expr: group by (instance) (ALERTS{alertname="IpvsChangedByOthers"})
+        eval_time: 20m
+        exp_samples: [{labels: '{instance="often"}', value: 1}, {labels: '{instance="ipvs"}', value: 1}]

@@ -55,6 +55,7 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "config_from_files": (GAUGE, "Whether the configuration of the files runs, not a saved one."),
     "config_pending_confirmation": (GAUGE, "Whether a reload waits for confirmation."),
     # the IPVS table
+    "dataplane_info": (GAUGE, "Always 1; the label has the `name` of the dataplane, such as ipvs."),
     "ipvs_in_sync": (GAUGE, "Whether the IPVS table matches configuration and health."),
     "ipvs_refused_steps": (GAUGE, "Changes that the kernel refused at the last update."),
     "ipvs_repairs_total": (COUNTER, "Changes of other programs that were reverted."),
@@ -327,6 +328,7 @@ def config_metrics(out: Exposition, state: Json) -> None:
 
 
 def table_metrics(out: Exposition, table: shapes.Table) -> None:
+    out.add("dataplane_info", 1, labelled(name=table["dataplane"]))
     out.add("ipvs_in_sync", table["in_sync"])
     out.add("ipvs_refused_steps", table["refused_steps"])
     out.add("ipvs_repairs_total", table["repaired"])

@@ -22,6 +22,7 @@ for package in "$@"; do
     case $package in
     install | -y | etcd-client) ;;
     nginx) systemctl start nginx ;;
+    prometheus*) ;;
     bird2) systemctl start bird ;;
     etcd-server) install -d -o etcd /var/lib/etcd /var/lib/etcd/default ;;
     ./keepalive-py_*.deb)

@@ -8,9 +8,11 @@ import subprocess
 import threading
 import urllib.parse
 import urllib.request
+from pathlib import Path
 
 from keepalive_py.lab.waiting import eventually
 
+RULES = Path(__file__).parents[2] / "examples/monitoring/alerts.yml"
 PATIENCE = 60.0  # s
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -35,7 +37,11 @@ class Prometheus:
         ]
         job = {"job_name": "keepalive_py", "scrape_interval": "1s", "static_configs": targets}
         config = self._directory / "prometheus.yml"
-        config.write_text(json.dumps({"scrape_configs": [job]}))
+        config.write_text(
+            json.dumps(
+                {"global": {"evaluation_interval": "1s"}, "scrape_configs": [job], "rule_files": [str(RULES)]}
+            )
+        )
         log = self._directory / "prometheus.log"
         options = [f"--config.file={config}", f"--storage.tsdb.path={self._directory}/prometheus"]
         with log.open("w") as file:

@@ -139,6 +139,12 @@ def expectations(visits):
             Between(HELD, HELD),
             has_more=True,
         ),
+        "New connections by server": Expectation(
+            {member(API, 0): POSITIVE, member(API, 1): POSITIVE}, increase(HELD), has_more=True
+        ),
+        "Bytes by server": Expectation({member(SHOP, 1): POSITIVE}, has_more=True),
+        "Duration of the last check by server": Expectation({member(API, 0): POSITIVE}, has_more=True),
+        "Requests that fail from outside": Expectation({}),  # no exporter runs
         "Down servers": Expectation({member(SHOP, 2): 3, f"{label(SERVERS[2])} of {mail}": 3}),
         "Transitions by kind and reason": Expectation(transitions, has_more=True),
         "Available weight relative to the quorum": Expectation({shop: 2, api: 2, mail: 0, search: 2}),

@@ -17,8 +17,16 @@ def promtool(*words: str) -> str:
 
 
 def test_rules_are_well_formed() -> None:
-    assert "39 rules found" in promtool("check", "rules", "alerts.yml")
+    assert "51 rules found" in promtool("check", "rules", "alerts.yml")
 
 
 def test_they_fire_when_they_should() -> None:
     promtool("test", "rules", "alerts_test.yml")
+
+
+def test_the_files_of_alertmanager_and_the_exporter_are_well_formed() -> None:
+    for command in (
+        "amtool check-config alertmanager.yml",
+        "prometheus-blackbox-exporter --config.check --config.file=blackbox.yml",
+    ):
+        subprocess.run(command.split(), cwd=HERE, capture_output=True, timeout=60, check=True)

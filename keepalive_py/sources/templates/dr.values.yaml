@@ -7,6 +7,7 @@ services:
     port: 443
     persistence: 300
     check: {kind: https, path: /health, status: 200-299, interval: 3, timeout: 2}
+    lines: [depool_threshold 50%]  # a slow pool does not empty
     servers:
       - {address: 10.0.0.11, weight: 2}
       - {address: 10.0.0.12}

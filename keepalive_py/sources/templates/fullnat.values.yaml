@@ -8,7 +8,7 @@ services:
   - name: web
     vip: 203.0.113.10
     port: 443
-    check: {kind: tcp, interval: 2}
+    check: {kind: https, interval: 2, timeout: 15}  # so long that a slow pool does not empty
     servers:
       - {address: 10.2.0.11}
       - {address: 10.2.0.12}

@@ -15,7 +15,7 @@ from lab.debian import ROOT
 
 NODES, SWITCHES, SERVERS = (1, 2, 3), (1, 2), (1, 2, 3)  # the guide names only two servers
 GUIDE = (ROOT / "docs/first-cluster.md").read_text()
-STEPS = range(1, 8)
+STEPS = range(1, 8)  # `lab.incidents` adds the monitoring
 GROUPS = {
     "real servers": [f"server{number}" for number in SERVERS],
     "nodes": [f"node{number}" for number in NODES],
@@ -80,7 +80,8 @@ def run(machines, machine, script):
     for *files, target in map(str.split, machine.path("/run/copies").read_text().splitlines()):
         address, _, directory = target.partition(":")
         for file in files:
-            shutil.copy(machine.path(file), machines[f"node{address[-1]}"].path(directory))
+            receiver = machines.get(address) or machines[f"node{address[-1]}"]
+            shutil.copy(machine.path(file), receiver.path(directory))
 
 
 def words(output):

@@ -116,6 +116,8 @@ def wrong(expression: str, exported: Exported) -> Iterator[str]:
             yield name
         else:
             yield from labels - exported[name] - FROM_PROMETHEUS
+    if "keepalive:" in expression:  # the recorded series have the labels of nodes and addresses
+        known |= {"vip"}
     for group in GROUPING.findall(expression):
         yield from {word.strip() for word in group.split(",")} - known
 
