@@ -2,20 +2,18 @@
 
     unshare --mount --uts python tests/browser/make_picture.py [cluster] [pair] [pool]
 
-It needs root. The nodes, clients and servers of the cluster and the pair have network namespaces of their
-own. The large pool is in memory. build/pictures gets more views of each, for a look after a change.
+It needs root. The nodes, clients and servers have network namespaces of their own. build/pictures gets
+more views of each, for a look after a change.
 """
 
 import asyncio
 import contextlib
 import itertools
-import math
 import os
 import socket
 import subprocess
 import sys
 import threading
-import time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).parents[1]))
@@ -26,9 +24,9 @@ from lab.rollouts.changes import SERVERS, ServerFailure, SharedFile
 from lab.vrrp_pair import Pair
 
 from keepalive_py.cli.proxy import Proxy
-from keepalive_py.daemon.options import Options
 from keepalive_py.lab.daemons import KeepalivePy
-from keepalive_py.testing import run_daemon
+from keepalive_py.lab.namespace import Namespace, link
+from keepalive_py.lab.waiting import eventually
 
 ROOT = Path(__file__).parents[2]
 VIEWS = ROOT / "build/pictures"
@@ -99,9 +97,9 @@ def save(name, pictures):
 
 
 def send_requests(cluster, done):
-    """The rate swells and falls."""
+    """The rate is steady, because the rates that the nodes publish follow it slowly."""
     for service in itertools.cycle((SHOP, SHOP, SHOP, API, API, MAIL)):
-        if done.wait(0.008 + 0.004 * math.sin(time.monotonic() / 3)):
+        if done.wait(0.008):
             return
         cluster.visit(service)
 
@@ -141,22 +139,33 @@ def large_service(number, name):
     for index in range(1000):
         address = f"10.{number}.{index // 250}.{index % 250 + 1}"
         lines += [f"real_server {address} 443 {{", "TCP_CHECK {", "retry 0", "}", "}"]
-    return "\n".join((*lines, "protocol TCP", "delay_loop 60", "}", ""))
-
-
-async def photograph_pool(home):
-    options = Options(control=str(home / "control.sock"))
-    config = large_service(1, "images") + large_service(2, "video")
-    async with run_daemon(config, sockets=False, directory=home, options=options) as daemon:
-        for server in ("10.1.0.77:443", "10.1.2.130:443", "10.1.3.9:443"):
-            daemon.fail(server, "timeout")
-            await daemon.check_now(server)
-        await photograph("pool", options.control, home, opened="#row-0")
+    return "\n".join((*lines, "protocol TCP", "delay_loop 10", "}", ""))
 
 
 def take_pool(home):
     socket.sethostname("lb1")
-    asyncio.run(photograph_pool(home))
+    with contextlib.ExitStack() as stack:
+        node, servers = (
+            stack.enter_context(contextlib.closing(Namespace(name))) for name in ("lb1", "servers")
+        )
+        link(node, "eth0", servers, "eth0")
+        node.ip("address add 10.9.0.1/24 dev eth0", "route add default via 10.9.0.2")
+        node.ip("address add 192.0.2.1/32 dev lo", "address add 192.0.2.2/32 dev lo")
+        node.sysctl("net.ipv4.ip_forward", 1)
+        servers.ip("address add 10.9.0.2/24 dev eth0", "route add local 10.0.0.0/14 dev lo")
+        servers.run(servers.loop.create_server(asyncio.Protocol, "0.0.0.0", 443, backlog=2000))
+        dead = "ip daddr { 10.1.0.77, 10.1.2.130, 10.1.3.9 } drop"
+        servers.output(
+            ["nft", f"table ip dead {{ chain c {{ type filter hook input priority 0; {dead}; }}; }}"]
+        )
+        daemon = KeepalivePy(node, home, options=("-G",))
+        daemon.config.write_text(large_service(1, "images") + large_service(2, "video"))
+        daemon.start_and_wait()
+        stack.callback(daemon.stop)
+        eventually(
+            lambda: "".join(daemon.lines()).count("Removing service") == 3, within=120, what=daemon.tail
+        )
+        asyncio.run(photograph("pool", daemon.control, home, opened="#row-0"))
 
 
 if __name__ == "__main__":

@@ -65,7 +65,7 @@ export function showTiles() {
   const { summary, announcer, services } = store;
   const servers = services.flatMap((service) => service.servers);
   const held = servers.filter((server) => HELD.has(stateOfServer(server))).length;
-  const { alive } = summary.servers,
+  const up = services.reduce((sum, service) => sum + service.up, 0),
     down = servers.filter((server) => stateOfServer(server) === "down" || stateOfServer(server) === "kept").length;
   const { total, with_quorum: quorum, suspended } = summary.services;
   tile(
@@ -76,7 +76,7 @@ export function showTiles() {
     quorum < total ? "bad" : "",
   );
   bars("services", quorum, 0, total - quorum);
-  tile("servers", count(alive), `of ${count(servers.length)}`, counts(servers), down ? "warn" : "");
+  tile("servers", count(up), `of ${count(servers.length)}`, counts(servers), down ? "warn" : "");
   bars("servers", servers.length - held - down, held, down);
   tile(
     "connections",
