@@ -1,8 +1,8 @@
 """The netlink socket of our own codecs.
 
-pyroute2 is used for everything else (see `links`). Only bulk paths have codecs of their own, because
-measurements showed the need (each codec names its figure). They all use this socket: one send for hundreds of
-messages, and one fixed receive buffer.
+Bulk paths have codecs of their own, because measurements showed the need, and so do the lookups of
+`host_network`. `links` uses pyroute2. The codecs all use this socket: one send for hundreds of messages, and
+one fixed receive buffer.
 
 The kernel executes a request inside send(), so the answers are in the socket's queue when send() returns. No
 call waits, and an event loop has nothing to watch.

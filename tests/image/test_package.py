@@ -50,15 +50,19 @@ exec chroot "$0" bash -ec "cd /root/keepalive_py; $1"
 Steps = dict[str, dict[str, Any]]
 
 
-def readme_blocks() -> list[str]:
-    """Return the commands of each indented block of README.md."""
-    text = re.sub(r"(?s)```.*?```", "", (ROOT / "README.md").read_text())
+def blocks_of(page: str, heading: str = "") -> list[str]:
+    """Return the commands of each indented block of a page, or of one of its sections."""
+    text = re.sub(r"(?s)```.*?```", "", (ROOT / page).read_text())
+    if heading:
+        text = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     blocks = re.findall(r"(?m)(?:^    .*\n)+", text)
     return [block.replace("\n    ", "\n").strip() for block in blocks]
 
 
 # Each has a test, and .ci/run runs TEST. The first line of BUILD builds the package.
-DEMO, TEST, BUILD, CONFIGURE, PREPARE, START, REAL_SERVER, REPLACE = readme_blocks()
+DEMO, TEST, BUILD, REPLACE = blocks_of("README.md")
+CONFIGURE, PREPARE, START = blocks_of("docs/install.md", "Start it")
+REAL_SERVER = blocks_of("docs/toa.md", "Set up a real server")[0].splitlines()[0]
 
 
 @pytest.fixture(scope="module")

@@ -33,7 +33,7 @@ def configuration(servers):
 
 @pytest.mark.parametrize(
     ("page", "servers"),
-    [("README.md", 1), ("docs/runbook.md", 3), ("docs/control.md", 3), ("docs/config.md", 3)],
+    [("docs/runbook.md", 3), ("docs/control.md", 3), ("docs/config.md", 3)],
 )
 def test_the_page_shows_what_the_commands_print(chain: Chain, page, servers):
     chain.server.add_addresses("up", *SERVERS)

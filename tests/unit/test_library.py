@@ -4,14 +4,11 @@ import asyncio
 import contextlib
 import dataclasses
 import os
-import re
-import socket
 import subprocess
 import sys
 
 import pytest
-from lab.first_day import assert_examples_work, checks_only, service
-from lab.rolling_deployment import EXAMPLE
+from lab.first_day import assert_examples_work, service
 
 from keepalive_py.library import (
     ConfigError,
@@ -35,21 +32,6 @@ def file(tmp_path):
 @pytest.mark.slow
 def test_the_examples(tmp_path):
     assert_examples_work(sys.executable, tmp_path)
-
-
-def test_the_program_of_the_readme_runs_as_it_stands(file, tmp_path):
-    readme = (EXAMPLE.parents[2] / "README.md").read_text()
-    program = re.search(r"(?s)## Deploy from Python.*?```python\n(.*?)```", readme)[1]
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        check = f"TCP_CHECK {{\nconnect_ip 127.0.0.1\nconnect_port {server.getsockname()[1]}\n}}"
-        file.write_text(service(("10.0.0.11 80", check), ("10.0.0.12 80", check)))
-        with checks_only(tmp_path, "--control=control"):
-            environment = os.environ | {"KEEPALIVE_CONTROL": "control"}
-            subprocess.run(
-                [sys.executable, "-c", program], cwd=tmp_path, env=environment, check=True, timeout=120
-            )
-            running = asyncio.run(Control(tmp_path / "control").servers())
-    assert sorted(each.address for each in running) == ["10.0.0.12", "10.0.0.13"]
 
 
 def test_a_missing_or_wrong_file_is_an_error(file):

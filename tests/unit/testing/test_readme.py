@@ -1,6 +1,8 @@
-"""The README's configuration, and the first example of the kit's guide."""
+"""The README's test, the list of examples, and the first example of the kit's guide."""
 
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -8,14 +10,19 @@ import pytest
 ROOT = Path(__file__).parents[3]
 
 
-async def test_its_configuration_runs(mock_daemon):
-    lb = await mock_daemon(
-        dict(re.findall(r"(?ms)^```(\w*)\n(.*?)^```", (ROOT / "README.md").read_text()))[""]
-    )
-    await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 1})
-    lb.fail("10.0.0.11:80", "timeout")
-    await lb.advance(60)
-    await lb.expect_service("TCP 192.0.2.10:80", {})
+@pytest.mark.slow
+def test_its_test_passes_as_it_stands(tmp_path):
+    program = re.search(r"(?s)```python\n(.*?)```", (ROOT / "README.md").read_text())[1]
+    (tmp_path / "test_pool.py").write_text(program)
+    command = [sys.executable, "-m", "pytest", "-W", "error::keepalive_py.testing.KitWarning"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
+    assert " 1 passed in " in done.stdout, done.stdout
+
+
+def test_each_example_has_its_row():
+    rows = re.findall(r"(?m)^\| \[(\w+)\]", (ROOT / "examples/README.md").read_text())
+    directories = (each.name for each in (ROOT / "examples").iterdir() if each.is_dir())
+    assert sorted(rows) == sorted(directories)
 
 
 @pytest.mark.slow
