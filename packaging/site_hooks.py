@@ -17,9 +17,18 @@ LINK: Final = re.compile(r"(?<=\]\()[^)#:\s]+(?=[)#])")
 NUMBERED_ITEM: Final = re.compile(r"(?m)^\d\. .*\n(?:(?:   .*)?\n)+")
 
 
+def on_config(config: MkDocsConfig) -> None:
+    """Give headings the anchors that they have on GitHub, which keeps the dashes of an option."""
+
+    def anchor(heading: str, separator: str) -> str:
+        return re.sub(r"[^\w -]", "", heading.lower()).replace(" ", separator)
+
+    config.mdx_configs["toc"]["slugify"] = anchor
+
+
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Add the changelog, the benchmarks, the examples, and a page for each of their directories."""
-    for page in ("CHANGELOG.md", "bench/README.md"):
+    for page in ("CHANGELOG.md", "bench/README.md", "examples/README.md"):
         files.append(File.generated(config, page, abs_src_path=str(ROOT / page)))
     for directory in filter(Path.is_dir, (ROOT / "examples").glob("*")):
         name, readme = directory.relative_to(ROOT).as_posix(), directory / "README.md"

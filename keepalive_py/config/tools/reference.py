@@ -81,9 +81,11 @@ def reference(language: Language, details: Mapping[str, Mapping[str, str]]) -> s
 
     `details` has the longer rules in Markdown, by block and keyword.
     """
-    lines = [OPENING, "## The top level", "", *_table(_distinct_keywords(language.top))]
+    sections = list(_sections(language.top))
+    top_links = _links(language.top, sections, details.get(TOP, {}))
+    lines = [OPENING, "## The top level", "", *_table(_distinct_keywords(language.top), links=top_links)]
     lines += _details(details.get(TOP, {}))
-    for title, grammar, since in _sections(language.top):
+    for title, grammar, since in sections:
         lines += [
             "",
             f"## {title}",
@@ -91,7 +93,9 @@ def reference(language: Language, details: Mapping[str, Mapping[str, str]]) -> s
             *_example_paragraph(example_of(grammar.title, grammar.block)),
             *_inheritance_paragraph(grammar.block),
         ]
-        lines += _table(_unshared_keywords(grammar), since)
+        lines += _table(
+            _unshared_keywords(grammar), since, _links(grammar, sections, details.get(grammar.title, {}))
+        )
         lines += _details(details.get(grammar.title, {}))
     for block, title in BASE_CHECK_HEADINGS.items():
         lines += [
@@ -103,6 +107,21 @@ def reference(language: Language, details: Mapping[str, Mapping[str, str]]) -> s
         ]
     lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported_table()]
     return "\n".join(lines) + "\n"
+
+
+def _links(grammar: Grammar, sections: Iterable[_Section], rules: Iterable[str]) -> dict[str, str]:
+    """Return the link that ends a keyword's row: to its longer rule, or to the section of its block."""
+    headings = {section.grammar.block: section.heading for section in sections}
+    links = {
+        name: f"[Its keywords](#{_anchor(headings[inner.block])})."
+        for name, inner in grammar.blocks.items()
+        if inner.block in headings
+    }
+    return links | {name: f"[Its rules](#{_anchor(name)})." for name in rules if name != WHOLE_BLOCK}
+
+
+def _anchor(heading: str) -> str:
+    return heading.replace("`", "").replace(" ", "-").lower()
 
 
 def _details(texts: Mapping[str, str]) -> Iterator[str]:
@@ -191,9 +210,12 @@ def _uninherited_keywords(block: type) -> list[Keyword]:
     return [keyword for keyword in keywords_of(block) if keyword.name not in inherited]
 
 
-def _table(keywords: Iterable[Keyword], since_of_block: str = "") -> list[str]:
+def _table(
+    keywords: Iterable[Keyword], since_of_block: str = "", links: Mapping[str, str] | None = None
+) -> list[str]:
     rows = [
-        _table_row(keyword, since_of_block) for keyword in sorted(keywords, key=lambda keyword: keyword.name)
+        _table_row(keyword, since_of_block, (links or {}).get(keyword.name, ""))
+        for keyword in sorted(keywords, key=lambda keyword: keyword.name)
     ]
     return [*HEADER, *rows] if rows else ["It has no keywords of its own."]
 
@@ -218,11 +240,13 @@ def _in_keepalived(since: str) -> str:
     return "no" if since == "ours" else f"since {since}"
 
 
-def _table_row(keyword: Keyword, since_of_block: str) -> str:
+def _table_row(keyword: Keyword, since_of_block: str, link: str) -> str:
     facts = row(keyword)
     meaning = facts.meaning
     if keyword.no_effect_reason:
         meaning += f" No effect: {keyword.no_effect_reason}."
+    if link:
+        meaning += f" {link}"
     in_keepalived = _in_keepalived(facts.since or since_of_block)
     cells = [facts.names, facts.value, facts.unit, facts.default, in_keepalived, meaning]
     return "| " + " | ".join(cell.replace("|", "\\|") or NONE for cell in cells) + " |"
