@@ -29,6 +29,8 @@ NO_ERRORS: Final = 0
 IGNORES_LINES: Final = 5
 LACKS_SCRIPT_SECURITY: Final = 6  # only the worst problem sets the status, so this one hides IGNORES_LINES
 
+ELSEWHERE: Final = "if it was built from source, run `PATH=ITS-DIRECTORY:$PATH keepalive-ctl takeover --back`"
+
 # The codes of our diagnostics for lines without effect.
 IGNORED_LINES: Final = ("unknown-keyword", "unknown-block", "not-implemented")
 # keepalived's complaint about a file that both programs skip. For a link to /dev/null we have no diagnostic.
@@ -65,8 +67,12 @@ def _run_keepalived(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def _require_real_keepalived() -> None:
-    if "Keepalive_py" in _run_keepalived("--version").stderr:
-        raise KeepaliveError("`keepalived` is a link to keepalive-py: install keepalived first")
+    try:
+        version = _run_keepalived("--version").stderr
+    except FileNotFoundError:
+        raise KeepaliveError(f"there is no `keepalived` in PATH: install it first; {ELSEWHERE}") from None
+    if "Keepalive_py" in version:
+        raise KeepaliveError(f"`keepalived` is a link to keepalive-py: install keepalived first; {ELSEWHERE}")
 
 
 def _check_start_of_keepalived(config: Config) -> None:

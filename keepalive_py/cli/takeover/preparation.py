@@ -9,6 +9,7 @@ import contextlib
 import os
 import re
 import shlex
+import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -22,6 +23,7 @@ from keepalive_py.cli.takeover.programs import (
     KEEPALIVED_PROGRAM,
     Program,
     Running,
+    executable_of,
     find_pids,
     output_of,
 )
@@ -40,6 +42,7 @@ from keepalive_py.notify.script_text import (
     is_read_only,
     uses_its_program,
 )
+from keepalive_py.system.identity import KEEPALIVED
 from keepalive_py.system.subprocesses import script_environment
 
 __all__ = ["Preparation"]
@@ -81,6 +84,8 @@ class Preparation:
         # None if systemd has not started the old program.
         self.units: UnitSwitch | None = None
         self._unit_notes: list[str] = []
+        found = shutil.which(KEEPALIVED)
+        self._keepalived_in_path = os.path.abspath(found) if found else ""
         inherited = script_environment(old.environment()).items()
         self.environment = {name: value for name, value in inherited if not NOT_INHERITED.fullmatch(name)}
         try:
@@ -139,8 +144,14 @@ class Preparation:
         return command_line.parse(self.old.words).options.keep_table
 
     def _adopt_directory_and_environment(self) -> None:
-        os.chdir(self.old.directory)
         search_paths = [path for path in (self.environment.get("PATH"), os.environ.get("PATH")) if path]
+        # The operator's PATH chooses the keepalived to return to.
+        chosen = self._keepalived_in_path
+        found = shutil.which(KEEPALIVED, path=":".join(search_paths))
+        is_hidden = chosen and not _is_same_file(chosen, found)
+        if self.new is KEEPALIVED_PROGRAM and is_hidden:
+            search_paths.insert(0, os.path.dirname(chosen))
+        os.chdir(self.old.directory)
         os.environ.update(self.environment, PATH=":".join(search_paths))
 
     def _copy_unit_settings(
@@ -218,6 +229,12 @@ class Preparation:
                 f"Warning: {where} runs again, and `ip` fails to add what exists, which `status` reports;"
                 " use `ip address replace` or `ip route replace`"
             )
+        program = executable_of(self.old.pid).removesuffix(" (deleted)")
+        if program and not _is_same_file(program, self._keepalived_in_path):
+            yield (
+                f"return: PATH does not lead to {program}, so go back with"
+                f" `PATH={shlex.quote(os.path.dirname(program))}:$PATH keepalive-ctl takeover --back`"
+            )
         if baseline.facts is None:
             yield "Warning: keepalived writes no dump, so each tracked script has to succeed"
         for name in baseline.lost():
@@ -276,6 +293,13 @@ class Preparation:
         defs = self.config.global_defs
         fifos = (defs.notify_fifo, defs.vrrp_notify_fifo, defs.lvs_notify_fifo)
         return (running or self.old).readers_of({fifo.path for fifo in fifos if fifo and fifo.script})
+
+
+def _is_same_file(one: str, other: str | None) -> bool:
+    try:
+        return os.path.samefile(one, other or "")
+    except OSError:
+        return False
 
 
 def _adds_by_ip(line: str) -> bool:

@@ -1,7 +1,10 @@
 """What a takeover finds out, tells and refuses before it changes anything."""
 
 import os
+import shutil
+import subprocess
 from types import SimpleNamespace
+from unittest import mock
 from unittest.mock import Mock
 
 import pytest
@@ -28,6 +31,8 @@ def host(commands, tmp_path, monkeypatch):
     monkeypatch.setattr(preparation, "find_pids", lambda _: host.pids)
     monkeypatch.setattr(preparation, "vrrp_sockets", lambda: host.has_vrrp)
     monkeypatch.setattr(preparation, "is_read_only", lambda path: path == "/read-only")
+    host.program = ""
+    monkeypatch.setattr(preparation, "executable_of", lambda _: host.program)
     commands.install_unit(tmp_path, KEEPALIVE_PY.unit, OUR_UNIT)
 
     def prepare(
@@ -39,7 +44,7 @@ def host(commands, tmp_path, monkeypatch):
         old = SimpleNamespace(
             program=KEEPALIVE_PY if is_back else KEEPALIVED_PROGRAM, unit=unit, directory=str(tmp_path),
             words=["-n", "-f", "keepalived.conf"], environment=lambda: host.variables,
-            started_as=lambda: "/usr/sbin/keepalived", processes=list, readers_of=sorted,
+            started_as=lambda: "/usr/sbin/keepalived", processes=list, readers_of=sorted, pid=5,
         )  # fmt: skip
         return Preparation(old, KEEPALIVED_PROGRAM if is_back else KEEPALIVE_PY, extra, is_forced=is_forced)
 
@@ -155,6 +160,47 @@ def test_refusals(host, state, options, message):
     vars(host).update(state)
     with pytest.raises(KeepaliveError, match=message):
         host.prepare(**options)
+
+
+def built_from_source(directory):
+    directory.mkdir()
+    (directory / "keepalived").touch(0o755)
+    return directory
+
+
+@pytest.mark.parametrize(("in_path", "is_named"), [("", True), ("packaged", True), ("source", False)])
+def test_a_takeover_says_how_to_return_to_a_keepalived_outside_path(host, tmp_path, in_path, is_named):
+    built_from_source(tmp_path / "packaged")
+    host.program = str(built_from_source(tmp_path / "source") / "keepalived")
+    os.environ["PATH"] = str(tmp_path / in_path)
+
+    advice = f"`PATH={tmp_path}/source:$PATH keepalive-ctl takeover --back`"
+    assert any(line.endswith(advice) for line in host.prepare().differences()) == is_named
+
+
+def test_the_rollback_runs_the_keepalived_of_the_operator_s_path(host, tmp_path):
+    host.variables = {"PATH": str(built_from_source(tmp_path / "packaged"))}
+    os.environ["PATH"] = str(built_from_source(tmp_path / "source"))
+
+    host.prepare(is_back=True)
+
+    assert shutil.which("keepalived") == f"{tmp_path}/source/keepalived"
+
+
+def test_the_rollback_says_how_to_find_keepalived(host, monkeypatch):
+    monkeypatch.setattr(subprocess, "run", mock.Mock(side_effect=FileNotFoundError))
+    with pytest.raises(KeepaliveError, match=r"no `keepalived` in PATH.*PATH=ITS-DIRECTORY:\$PATH"):
+        host.prepare(is_back=True)
+
+
+def test_the_credentials_of_the_old_unit_are_read_but_not_copied(host, tmp_path):
+    host.variables = {"CREDENTIALS_DIRECTORY": "/run/credentials/keepalived.service"}
+    text = "global_defs {\nrouter_id ${_ENV CREDENTIALS_DIRECTORY}\n}\n" + SERVICE
+
+    plan = host.prepare(text, unit="keepalived.service")
+
+    assert plan.config.global_defs.router_id == "/run/credentials/keepalived.service"
+    assert "CREDENTIALS_DIRECTORY" not in "".join(plan.units.files.values())
 
 
 def test_the_rollback_needs_the_real_keepalived(host, commands):
