@@ -139,3 +139,10 @@ def test_a_pair_moves_its_address_and_the_probe_finds_a_daemon_that_hangs(bundle
         second.run("kill", "pod", "STOP")
         assert not second.is_live()
         assert "Traceback" not in first.log() + second.log()
+
+
+@pytest.mark.parametrize("command", ["keepalived", "/usr/sbin/keepalived"])
+def test_the_image_has_keepalived_s_command(bundle, command):
+    run = ["/usr/sbin/chroot", bundle / "rootfs", command, "--version"]
+    done = subprocess.run(run, env={"PATH": "/usr/bin"}, capture_output=True, text=True, timeout=LONG)
+    assert done.stderr.startswith("Keepalived v2."), done.stderr

@@ -60,6 +60,13 @@ def test_installing_keepalived_leaves_the_package_of_links(tmp_path, has_pin):
     assert steps == ([] if has_pin else ["Remv keepalive-py-keepalived", "Inst keepalived"])
 
 
+def test_each_start_of_the_daemon_goes_through_env():
+    """SELinux leaves a program below /usr/lib in systemd's domain, which may not use IPVS or raw sockets."""
+    units = (*ROOT.glob("examples/systemd/*"), *ROOT.glob("packaging/links/usr/lib/systemd/system/*/*"))
+    commands = re.findall(r"(?m)^ExecStart=[-+]*(\S+)", "".join(unit.read_text() for unit in units))
+    assert set(commands) == {"/usr/bin/env"}
+
+
 def test_the_configuration_files_are_the_released_ones():
     """Every package takes its files in /etc from this directory. `releases.conffiles` has the reason."""
     assert digests_below(ROOT / "packaging/files") == RELEASED

@@ -29,6 +29,8 @@ LOCAL_UNITS: Final = Path("/etc/systemd/system")
 SETTINGS: Final = LOCAL_UNITS / f"{KEEPALIVE_PY.unit}.d/00-takeover.conf"
 START: Final = SETTINGS.with_name("zz-takeover.conf")
 ENVIRONMENT: Final = SETTINGS.with_name("takeover.env")
+# The drop-in of keepalive-py-keepalived adds keepalived's options, which a takeover copies itself.
+OF_LINKS: Final = "0-keepalived.conf"
 HEADING: Final = "# Written by `keepalive-ctl takeover`. `keepalive-ctl takeover --back` removes it."
 
 HOOKS: Final = ("ExecStartPre", "ExecStartPost", "ExecStop", "ExecStopPost")
@@ -76,6 +78,7 @@ class Unit:
         file = show(name, "FragmentPath")
         drop_ins = show(name, "DropInPaths").split()
         paths = [path for path in map(Path, (file, *drop_ins)) if path not in (SETTINGS, START)]
+        paths = [path for path in paths if path.name != OF_LINKS]
         return cls(name, file, tuple(_read_settings(paths)))
 
     def values(self, key: str) -> list[str]:

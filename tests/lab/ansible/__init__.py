@@ -69,6 +69,7 @@ class ManagedNode:
         drop_ins = f"{UNITS}/keepalive-py.service.d"
         self.node.shell(f"""
             cp -r {ROOT}/packaging/links/usr/lib/systemd/system/. {UNITS}
+            cp -r {ROOT}/packaging/links/usr/lib/keepalive-py-keepalived /usr/lib
             sed '/^{{#/d' {ROOT}/templates/script-rights.conf.j2 >{drop_ins}/00-script-rights.conf
             ln -sf keepalive-py.service {UNITS}/keepalived.service
             ln -sf /usr/local/bin/keepalive-py /usr/sbin/keepalived

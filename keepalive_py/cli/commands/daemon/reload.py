@@ -11,6 +11,7 @@ import argparse
 import contextlib
 import os
 import sys
+import time
 from typing import Any, Final
 
 from keepalive_py.cli.client import Client, asking
@@ -28,6 +29,7 @@ from keepalive_py.cli.commands.config.versions import (
 
 DEFAULT_TRIAL_TIME: Final = 10.0  # seconds, as `settle_time` of a cluster
 MAX_TRIAL_TIME: Final = 3600.0
+START_TIME: Final = 10.0  # seconds
 # Stands in for the result if the daemon knows of no trial after one was requested.
 NO_TRIAL_RESULT: Final[dict[str, Any]] = {
     "state": "failed",
@@ -80,12 +82,22 @@ def is_run_by_systemd() -> bool:
     return "MAINPID" in os.environ
 
 
+def wait_for_start(client: Client) -> None:
+    """Wait for the socket. With `Type=simple`, a reload can come while the daemon is still starting."""
+    end = time.monotonic() + START_TIME
+    daemon = f"/proc/{os.environ['MAINPID']}"
+    while not os.path.exists(client.path) and os.path.exists(daemon) and time.monotonic() < end:
+        time.sleep(0.1)
+
+
 def run(client: Client, args: argparse.Namespace) -> int:
     """Return 1 if the reload was refused or has failed its trial, 3 if it waits for confirmation."""
     if args.preview:
         return print_preview(client.get("/v1/config/preview"), args)
     if args.accept and args.trial is None:
         args.trial = DEFAULT_TRIAL_TIME
+    if is_run_by_systemd():
+        wait_for_start(client)
     before = client.get("/v1/config")
     if before.get("state") == "on_trial":
         print("a trial runs, and reloads wait for it; `config rollback N` ends it", file=sys.stderr)
