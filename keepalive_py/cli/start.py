@@ -24,7 +24,7 @@ from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
-from keepalive_py.daemon.process_settings import ProcessSettings
+from keepalive_py.daemon.process_settings import ProcessSettings, has_checkers
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_blocker
@@ -198,7 +198,7 @@ def lock_and_run(options: Options, loaded: LoadedConfig, files: Paths, starter: 
     pid_files: list[PidFile] = []
     try:
         pid_paths = [files.pid]
-        if loaded.config is not None and loaded.config.virtual_servers:
+        if loaded.config is not None and has_checkers(loaded.config):
             pid_paths.append(files.checkers_pid)
         for path in dict.fromkeys(pid_paths):
             pid_files.append(PidFile(path))

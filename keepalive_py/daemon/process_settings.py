@@ -9,7 +9,12 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.system.process import OwnProcess
 
-__all__ = ["ProcessSettings"]
+__all__ = ["ProcessSettings", "has_checkers"]
+
+
+def has_checkers(config: Config) -> bool:
+    """Tell whether keepalived would run its checkers: for any virtual server, also an empty one."""
+    return bool(config.virtual_servers or config.empty_services)
 
 
 class ProcessSettings(Component):
@@ -35,7 +40,7 @@ class ProcessSettings(Component):
     async def prepare(self, config: Config) -> None:
         if self.process is not None:
             self.process.apply(config.global_defs)
-        if config.virtual_servers:
+        if has_checkers(config):
             self._hold_checkers_pid()
 
     async def configure(self, config: Config) -> None:

@@ -13,9 +13,10 @@ import select
 
 from keepalive_py.system.accounts import Account
 from keepalive_py.system.atomic_write import ForeignFile, make_fifo, open_fifo
-from keepalive_py.text import encode_text
+from keepalive_py.text import decode_text, encode_text
 
 MODE = 0o644  # less the umask
+MAX_UNREAD = 1 << 20  # bytes; the largest pipe that a reader without privileges can ask for
 
 
 class FifoError(Exception):
@@ -55,6 +56,13 @@ class Fifo:
         readable = select.poll()
         readable.register(self.descriptor, select.POLLIN)
         return bool(readable.poll(0))
+
+    def take_unread(self) -> list[str]:
+        """Read the lines that no reader has taken yet."""
+        try:
+            return decode_text(os.read(self.descriptor, MAX_UNREAD)).splitlines(keepends=True)
+        except BlockingIOError:
+            return []
 
     def has_other_reader(self) -> bool:
         """Return whether another process has the FIFO open for reading. If that is unknown, return True.

@@ -9,6 +9,9 @@ All recovery goes through `repair`, which runs:
 - READ_TIME after the last write, or after the script has ended successfully;
 - again and again while a problem lasts.
 
+Under the name keepalived, a reload calls `restart_script`, because some scripts read their own settings
+only at their start.
+
 `disk` runs the work on a path in a thread, in order, because a file system can hang. `disk.call` and a job's
 `wait` block only briefly. If the work is not done by then, `disk.call` and `result` raise DiskStalled.
 """
@@ -32,9 +35,12 @@ from keepalive_py.notify.scripts import Launch, LaunchFailed, Running
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk, log
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.tasks import start_task
 
 READ_TIME: Final = 2.0  # s from the last write until the FIFO is examined
 STABLE_TIME: Final = 5.0  # s after which a script that was started again counts as running
+HANDLING_TIME: Final = 1.0  # s that a script gets for the last line before a reload ends it
+END_TIME: Final = 1.0  # s from SIGTERM to SIGKILL at a reload, as in keepalived
 
 
 def _has_running_subshell(script: Script, path: str) -> bool:
@@ -76,10 +82,48 @@ class KeptFifo:
         self._reader: Running | None = None  # the script, while it runs
         self._last_reader: Running | None = None  # the last run, which may have left a child that reads
         self._timer: asyncio.TimerHandle | None = None
+        self._handled_at = 0.0  # when a reader has had time for the last line
+        self._restart: asyncio.Task[None] | None = None  # while the script is being replaced
+        self._held: list[str] = []  # the lines for the script that follows
+        self._reader_has_ended = asyncio.Event()
         self._condition = Condition()
         self.repair(is_vetted=True)
 
+    def restart_script(self) -> None:
+        """Replace the FIFO and its script, as keepalived does at a reload. New lines wait meanwhile."""
+        if self._restart is None:
+            self._restart = start_task(self._replace_fifo(), "the restart of a notify FIFO's script")
+
+    async def wait_for_reader(self, timeout: float) -> None:
+        """At a stop, let a script that is being replaced get its lines."""
+        if self._restart is not None:
+            await self._restart
+            await asyncio.sleep(timeout)
+
+    async def _replace_fifo(self) -> None:
+        try:
+            await asyncio.sleep(self._handled_at - asyncio.get_running_loop().time())
+            reader, has_ended = self._reader, self._reader_has_ended
+            if self.fifo is not None:
+                self._held[:0] = self.fifo.take_unread()
+            self._close_fifo()  # The script gets SIGTERM, and a reader that it has left the end of the file.
+            if reader is not None:
+                try:
+                    await asyncio.wait_for(has_ended.wait(), END_TIME)
+                except TimeoutError:
+                    reader.kill(signal.SIGKILL)
+        finally:
+            self._restart = None
+        self.repair(is_vetted=True)
+        lines, self._held = self._held, []
+        for line in lines:
+            self.write(line)
+
     def write(self, line: str) -> None:
+        if self._restart is not None:
+            self._held.append(line)
+            return
+        self._handled_at = asyncio.get_running_loop().time() + HANDLING_TIME
         if self.fifo is None:
             self.lost += 1
             return
@@ -104,6 +148,8 @@ class KeptFifo:
 
         A FIFO that was removed is created again, since no reader could open it.
         """
+        if self._restart is not None:
+            return
         try:
             self._repair(is_vetted=is_vetted)
         except disk.DiskStalled as error:
@@ -166,8 +212,10 @@ class KeptFifo:
 
     def _start_reader(self, script: Script, *, is_vetted: bool) -> None:
         """Start the script, with the path of the FIFO as last argument."""
+        has_ended = self._reader_has_ended = asyncio.Event()
 
         def on_exit() -> None:
+            has_ended.set()
             # Only the end of the present reader counts, not that of one that `_close_fifo` has killed.
             if reader is None or reader is not self._reader:
                 return
@@ -218,6 +266,8 @@ class KeptFifo:
             self.fifo = None
 
     def close(self) -> None:
+        if self._restart is not None:
+            self._restart.cancel()
         if self._timer is not None:
             self._timer.cancel()
         self._condition.forget()

@@ -20,7 +20,7 @@ from keepalive_py.notify.kept_fifo import KeptFifo
 from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
 from keepalive_py.notify.scripts import Launch, NotifyScripts
 from keepalive_py.problem import Problem
-from keepalive_py.system import disk, log
+from keepalive_py.system import disk, identity, log
 from keepalive_py.system.accounts import Account
 from keepalive_py.system.conditions import Condition
 
@@ -80,7 +80,7 @@ class Notifier(Component):
         """Use the settings of `config`. This comes early, so that they apply to the events of the reload too.
 
         A FIFO with the same settings stays open and keeps its reader, unless it was removed or replaced:
-        then no new reader could open it."""
+        then no new reader could open it. Under the name keepalived, its script is started anew."""
         script_user_changed = _script_account(self.settings) != _script_account(config.global_defs)
         self.settings = config.global_defs
         self.mailer.configure(self.settings.mail)
@@ -90,7 +90,9 @@ class Notifier(Component):
             if settings not in configured or (script_user_changed and settings.script):
                 self.fifos.pop(settings).close()
         for settings in configured:
-            if settings in self.fifos:
+            if settings in self.fifos and settings.script and identity.command_line():
+                self.fifos[settings].restart_script()
+            elif settings in self.fifos:
                 # The reload has just checked the security of the FIFO's script, so `repair` need not.
                 self.fifos[settings].repair(is_vetted=True)
             else:
@@ -134,6 +136,7 @@ class Notifier(Component):
             self.scripts.finish(STOP_TIMEOUT),
             self.service_scripts.finish(STOP_TIMEOUT),
             self.mailer.close(STOP_TIMEOUT),
+            *(fifo.wait_for_reader(STOP_TIMEOUT) for fifo in self.fifos.values()),
         )
         for settings in list(self.fifos):
             self.fifos.pop(settings).close()

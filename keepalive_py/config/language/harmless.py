@@ -48,6 +48,5 @@ HARMLESS: Final = {
     "too-long": "each node, and keepalived, uses the same beginning",
     "two-authentications": "the stronger one counts",
     "unattached-list": _DORMANT,
-    "untracked-route": _ADVICE,
     "visible-secret": _ADVICE,
 }

@@ -245,3 +245,26 @@ async def test_without_recipients_there_is_no_mail(notifier: Notifier) -> None:
     await notifier.prepare(config(mail=Mail(server=server)))
     notifier.on_events([WENT_DOWN])
     assert not notifier.mailer.waiting
+
+
+@pytest.mark.parametrize(("name", "starts"), [("keepalived", 2), ("keepalive-py", 1)])
+async def test_a_reload_restarts_the_reader_only_as_keepalived_and_loses_no_line(
+    notifier, started, tmp_path, monkeypatch, name, starts
+):
+    monkeypatch.setattr("sys.argv", [name])
+    monkeypatch.setattr("keepalive_py.notify.kept_fifo.HANDLING_TIME", 0.0)
+    settings = config(notify_fifo=NotifyFifo(str(tmp_path / "fifo"), script=READER))
+    await notifier.prepare(settings)
+    notifier.on_events([WENT_DOWN])  # unread at the reload
+
+    await notifier.prepare(settings)
+    notifier.on_events([WENT_UP])
+    await until(lambda: len(started) == starts + 1)  # one is notify_down
+
+    readers = [each for each in started if each.script is not DOWN]
+    assert [reader.signals for reader in readers] == [[signal.SIGTERM], []][-starts:]
+    assert notifier.fifos[settings.global_defs.notify_fifo].fifo.take_unread() == [
+        LINE.decode(),
+        LINE.decode().replace("DOWN", "UP"),
+    ]
+    await notifier.close(keep_table=False)

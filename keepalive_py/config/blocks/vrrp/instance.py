@@ -637,8 +637,7 @@ def _check_peers(draft: Draft) -> None:
 
 
 def _check_tracking(draft: Draft) -> None:
-    """Drop the own interface from `track_interface`: it is tracked anyway. Report routes that keepalived
-    2.2.7 does not track."""
+    """Drop the own interface from `track_interface`: it is tracked anyway."""
     tracked = draft.values.get("track_interface", ())
     others = [entry for entry in tracked if entry.name != draft.values.get("interface")]
     if len(others) < len(tracked):
@@ -647,12 +646,6 @@ def _check_tracking(draft: Draft) -> None:
             "own-interface", "track_interface has the interface of the instance, which is tracked anyway",
             field="track_interface", severity=Severity.WARNING,
         )  # fmt: skip
-    for route in draft.values.get("virtual_routes", ()):
-        if route.interface is None and route.is_tracked:
-            draft.report(
-                "untracked-route", f"keepalived 2.2.7 does not track `{route.text}`: it has no `dev`",
-                field="virtual_routes", severity=Severity.WARNING,
-            )  # fmt: skip
 
 
 def priority_of(instance: VrrpInstance) -> int:
