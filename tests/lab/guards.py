@@ -401,8 +401,8 @@ def unmatched_extension(case):
 @guard()
 def unsupported_by_the_dataplane(case):
     yield
-    case.append("global_defs {\nlvs_sync_daemon eth0\n}\n")
-    case.refuses_reload("does not work with")
+    case.edit(SERVER, f"{SERVER}uthreshold 100\n")
+    case.refuses_reload("the nftables dataplane has no uthreshold")
 
 
 @guard()
