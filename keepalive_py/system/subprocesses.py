@@ -16,7 +16,6 @@ import subprocess
 import sys
 from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import partial
 from typing import Any, Final, NamedTuple
 
 __all__ = [
@@ -105,10 +104,13 @@ def start(
     Without `user`, Python uses vfork(2), which takes 0.2 ms. With `user` it has to fork, which copies the
     page tables. Raises OSError if the script cannot be executed.
     """
-    popen = partial(
-        subprocess.Popen, env=environment, stdout=DEVNULL, stderr=DEVNULL, user=user, group=group,
-        extra_groups=extra_groups, **CLEAN,
-    )  # fmt: skip
+
+    def popen(words: Sequence[str], executable: str) -> Process:
+        return subprocess.Popen(
+            words, executable=executable, env=environment, stdout=DEVNULL, stderr=DEVNULL, user=user,
+            group=group, extra_groups=extra_groups, **CLEAN,
+        )  # fmt: skip
+
     with _thread_at_nice(nice):
         try:
             return popen((name or argv[0], *argv[1:]), executable=argv[0])
@@ -116,7 +118,7 @@ def start(
             if error.errno != errno.ENOEXEC:
                 raise
         # A file without a `#!` line is run by the shell, as by execvp(3) and keepalived.
-        return popen((SHELL, *argv))
+        return popen((SHELL, *argv), executable=SHELL)
 
 
 @contextlib.contextmanager
