@@ -434,6 +434,16 @@ def test_a_claim_of_a_better_master_is_not_answered():
     assert host.take() == []
 
 
+@pytest.mark.parametrize(
+    ("weight", "reverse", "if_good", "if_bad"),
+    [(10, False, 10, 0), (-10, False, 0, -10), (10, True, -10, 0), (-10, True, 0, 10)],
+)
+def test_the_sign_of_a_weight_says_when_it_counts_and_reverse_negates_it(weight, reverse, if_good, if_bad):
+    router, _, _ = build(trackers=(Tracked("script", "s", weight, reverse),))
+    priorities = [effect_of(router.settings, {("script", "s"): value}).priority for value in (1, 0)]
+    assert priorities == [router.settings.priority + amount for amount in (if_good, if_bad)]
+
+
 @pytest.mark.parametrize(("value", "reverse"), [(1000, False), (-1000, True)])
 def test_a_tracked_file_adds_at_most_253(value, reverse):
     router, _, _ = build(trackers=(Tracked("file", "f", 1, reverse), Tracked("script", "s", -200)))
