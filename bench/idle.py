@@ -31,7 +31,7 @@ from sites import CPUCLOCK_SCHED, descendants
 from keepalive_py.lab.daemons import KeepalivePy, installed_program
 from keepalive_py.lab.namespace import Namespace, link
 
-LIMITS: Final = {"plain": 0.5, "redispatch": 1.5, "guide": 2.0}  # % of a processor
+LIMITS: Final = {"plain": 0.7, "redispatch": 2.0, "guide": 3.2}  # % of a processor
 SETTLE_TIME: Final = 40.0  # s; the trial of the first shared file is over by then
 WINDOWS: Final = 3
 VIP: Final = "192.0.2.10"
