@@ -3,7 +3,7 @@
 import pytest
 from lab.public_commands import USERS_AND_PROGRAMS, follow_application
 
-pytestmark = [pytest.mark.release, pytest.mark.real_clock]
+pytestmark = pytest.mark.release
 
 
 @pytest.mark.parametrize(("user", "program"), USERS_AND_PROGRAMS)

@@ -14,8 +14,7 @@ from lab.needs import lacking
 from keepalive_py.system.process import DAEMON_DESCRIPTORS
 
 LACKING = lacking("keepalived", "gcc")
-# Both programs give scripts only a second at a stop, which a busy machine can miss.
-pytestmark = [pytest.mark.skipif(bool(LACKING), reason=LACKING), pytest.mark.real_clock, pytest.mark.release]
+pytestmark = [pytest.mark.skipif(bool(LACKING), reason=LACKING), pytest.mark.release]
 
 CONFIG = "/etc/keepalived/keepalived.conf"
 STOP = "pid=$(cat /run/keepalived.pid); kill $pid; while grep -qsv ' Z ' /proc/$pid/stat; do sleep 0.1; done"
