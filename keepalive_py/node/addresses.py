@@ -62,6 +62,8 @@ class HeldAddress:
     is_unconfirmed: bool = False
     # The addresses whose drain takes this one away too: those of its VRRP instance or sync group.
     moves_with: frozenset[Address] = field(default=frozenset(), compare=False)
+    # This node may be about to serve it: its VRRP instance is backup or starting, and hears no master.
+    is_next: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

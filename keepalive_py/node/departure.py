@@ -27,7 +27,8 @@ class Peer:
 def departure_blocker(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
     """Return why this node must stay in service, or "".
 
-    Each address that this node serves needs `minimum` other nodes that are at least as good:
+    Each address that this node serves, or is about to serve as after a restart, needs `minimum` other nodes
+    that are at least as good:
 
     - A peer that serves the address counts.
     - A peer in standby counts only if the address is exclusive (one node serves it at a time, as with VRRP),
@@ -36,7 +37,7 @@ def departure_blocker(addresses: Iterable[HeldAddress], peers: Sequence[Peer], m
       nodes if the routing daemons do not use BGP.
     """
     for held in addresses:
-        if held.state not in (AddressState.SERVING, AddressState.LAST_RESORT):
+        if held.state not in (AddressState.SERVING, AddressState.LAST_RESORT) and not held.is_next:
             continue
         address = str(held.address)
         counts_standby = held.is_exclusive or held.state is AddressState.LAST_RESORT

@@ -327,9 +327,19 @@ class VrrpComponent(Component):
             faults = self._instances.get(name, {}).get("faults", {})
             # An unfit instance is explained by why the node cannot forward, any other by its faults.
             blocker = unfit.get(name) or "; ".join(faults.values())
+            status = self._instances.get(name, {})
+            is_waiting = (
+                status.get("state", "INIT") in ("INIT", "BACKUP") and state is not AddressState.DRAINED
+            )
+            is_next = is_waiting and not blocker and not status.get("other_master")
             for address in addresses:
                 yield HeldAddress(
-                    address, state, is_exclusive=True, blocker=blocker, moves_with=moves_with[name]
+                    address,
+                    state,
+                    is_exclusive=True,
+                    blocker=blocker,
+                    moves_with=moves_with[name],
+                    is_next=is_next,
                 )
 
     def wake(self) -> None:

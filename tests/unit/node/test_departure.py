@@ -45,3 +45,10 @@ def test_a_node_with_an_unconfirmed_route_replaces_only_another_such_node():
     unconfirmed = HeldAddress(parse_address(VIP), AddressState.SERVING, is_unconfirmed=True)
     assert "by no other node" in departure_blocker([BY_BGP], peers, 1)
     assert departure_blocker([unconfirmed], peers, 1) == ""
+
+
+@pytest.mark.parametrize("is_next", [False, True])
+def test_a_backup_that_hears_no_master_needs_another_node_too(is_next):
+    held = HeldAddress(parse_address("192.0.2.1"), AddressState.STANDBY, is_exclusive=True, is_next=is_next)
+    assert bool(departure_blocker([held], [Peer("b")], 1)) == is_next
+    assert departure_blocker([held], [Peer("b", serving=frozenset(["192.0.2.1"]))], 1) == ""
