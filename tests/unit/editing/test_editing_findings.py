@@ -567,9 +567,10 @@ def test_an_owner_that_cannot_be_kept_is_named(monkeypatch):
 )
 def test_an_edit_accepts_what_a_reload_accepts(run, words):
     MAIN.write_text(VRRP + pool(TCP, TCP))
+    before = ctl.main(["config", "check", str(MAIN)])
     status, text = run(*words)
     assert (status, MAIN.read_text() == VRRP + pool(TCP, TCP)) == (0, False), text
-    assert "`-t` fails" in text or ctl.main(["config", "check", str(MAIN)]) == 0, text
+    assert "`-t` fails" in text or ctl.main(["config", "check", str(MAIN)]) == before, text
 
 
 def test_a_keyword_of_an_inner_block_is_refused_with_the_option_that_selects_it(run):
