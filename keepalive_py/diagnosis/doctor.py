@@ -347,6 +347,9 @@ class Doctor:
         gets no connections while others do."""
         entry = (self._table or {}).get(service.table_key)
         serving = {destination.endpoint.address for destination in entry.serving()} if entry else set()
+        router_fault = next(
+            (problem for problem in self._daemon_problems if problem.kind == "routing_daemon_silent"), None
+        )
         for server in servers:
             route = checks.host.route(server.endpoint.address)
             if route is not None:
@@ -357,6 +360,7 @@ class Doctor:
                     server,
                     route,
                     Severity.WARNING if is_out_of_rotation else Severity.CRITICAL,
+                    router_fault,
                 )
 
     def _probe(

@@ -59,18 +59,20 @@ class Path:
     """The path to one real server, with its probes. `severity` is that of a failure of this server.
 
     Send `direct`, which also resolves the neighbour. Then call `plan`, send `probes`, and ask for the
-    `findings`.
+    `findings`. `router_fault` is the daemon's problem if its routing daemon does not answer.
     """
 
     def __init__(
-        self, checks: NodeChecks, service: Service, server: Server, route: Route, severity: Severity
-    ) -> None:
+        self, checks: NodeChecks, service: Service, server: Server, route: Route, severity: Severity,
+        router_fault: Problem | None = None,
+    ) -> None:  # fmt: skip
         self.service = service
         self.server = server
         self.route = route
         self._checks = checks
         self._host = checks.host
         self._severity = severity
+        self._router_fault = router_fault
         self._address = server.endpoint.address
         self._port = server.endpoint.port or ANY_PORT
         self.method = server.forwarding
@@ -344,6 +346,10 @@ class Path:
         if self._is_in_server_subnet(lost[0]) and not self.route.gateway:  # it needs no route
             what = "the server does not answer a local address in its own subnet"
             return self._failed(Step.SERVER, "local_address_filtered", what, evidence, firewall)
+        if bgp_link and self._router_fault:  # without it, nobody learns the route to the local addresses
+            cause = self._router_fault
+            evidence = f"{cause.evidence}; the answers to the local addresses do not come back"
+            return failed(Step.RETURN_PATH, replace(cause, evidence=evidence, severity=self._severity))
         what = "the answers to a local address do not come back to this node"
         remedy = f"{self._route_back_remedy(lost[0], has_bgp=bgp_link is not None)}; or {firewall}"
         return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)

@@ -119,6 +119,22 @@ def test_with_bgp_no_remedy_adds_a_static_route(tmp_path):
     assert not [text for text in (*remedies.values(), *on_server) if re.search("route (add|replace)", text)]
 
 
+def test_the_servers_are_not_blamed_while_the_routing_daemon_is_dead(tmp_path):
+    lines = f'prefix 192.0.2.0/24\nrouting_daemon bird {tmp_path}/none.ctl\nstate_directory "{tmp_path}"'
+    links = "; ".join(
+        f"ip link add {name} up type bridge" for name in ("kavip", "kadrain", "kahold", "kalocal")
+    )
+    case = Case(
+        "routing_daemon_silent", DOCTOR, "FNAT", config=f"bgp_announcer {{\n{lines}\n}}\n{ROUTED_POOL}",
+        node=links, servers="ip route del default",
+    )  # fmt: skip
+    with faulty_site(tmp_path, case, "nftables") as farm:
+        farm.wait_problem("routing_daemon_silent")
+        result = farm.doctor()
+    assert result["cause"]["kind"] == "routing_daemon_silent"
+    assert "no_return_route" not in {row["kind"] for row in rows_of(result)}
+
+
 def test_the_router_of_the_clients_is_not_told_to_route_everything_to_the_node(tmp_path):
     case = Case(
         "no_return_route", DOCTOR, config=service("NAT", servers=("10.4.0.11",)),
