@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
@@ -26,6 +26,7 @@ __all__ = [
     "FOR_CHECKS",
     "KINDS",
     "MARK",
+    "PERSONAL",
     "WRITTEN_MARK",
     "Model",
     "Pool",
@@ -38,6 +39,8 @@ KINDS: Final = frozenset(REGISTRY)
 FOR_CHECKS: Final = {"delay_loop", "virtualhost", *(keyword.name for keyword in CHECK_DEFAULTS)}
 # The lines that alone decide what their check tests, whichever server it belongs to.
 TARGET_LINES: Final = {("MISC_CHECK", "misc_path"), ("FILE_CHECK", "track_file"), ("BFD_CHECK", "name")}
+# The lines that may be about one host without having its address, such as a script that fences it.
+PERSONAL: Final = ("notify_up", "notify_down", "snmp_name")
 MARK: Final = " # from the pool"  # follows an inherited check: see `inherited`
 # Formatting may change the blanks.
 WRITTEN_MARK: Final = re.compile(rf"[ \t]*{MARK}(?=[ \t\r]*$)", re.MULTILINE)
@@ -144,6 +147,8 @@ class Pool:
         forms = {self._forms(server) for server in servers}
         lines = [line for part in parts for line in part.children]
         form_of = dict(zip(lines, self._forms(best), strict=True))
+        if len({self._endpoint(server).address for server in servers}) == 1:
+            own += self._personal(form_of, endpoint.address)
         shared = set(form_of.values()).intersection(*forms) - {form_of.get(line) for line in own}
         return Model(
             best,
@@ -152,6 +157,13 @@ class Pool:
             differing=sorted({form[0] for of_server in forms for form in of_server if form not in shared}),
             ports=sorted({self._endpoint(server).port for server in servers}),
         )
+
+    def _personal(self, form_of: Mapping[Entry, tuple[str, str]], host: Address) -> list[Entry]:
+        """Return those PERSONAL lines of a host that the other hosts lack, if there are any."""
+        others = [entry for entry in self._entries if self._endpoint(entry).address != host]
+        theirs = {form for entry in others for form in self._forms(entry)}
+        lines = [line for line, form in form_of.items() if line.keyword in PERSONAL and form not in theirs]
+        return lines if others else []
 
     def _forms(self, server: Entry) -> tuple[tuple[str, str], ...]:
         return tuple(form for part in self._parts(server) for form in self._layout.remembered(part, _forms))

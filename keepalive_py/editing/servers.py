@@ -22,7 +22,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.language.diagnostics import Diagnostic, Span
@@ -46,6 +46,7 @@ from keepalive_py.editing.outline import Entry
 from keepalive_py.editing.pools import (
     FOR_CHECKS,
     KINDS,
+    PERSONAL,
     Model,
     Pool,
     check_kinds,
@@ -78,7 +79,6 @@ __all__ = [
     "text_of_copy",
 ]
 
-HOOKS: Final = ("notify_up", "notify_down")
 # What a new server takes from its pool: all that the others share, only their port and checks, or nothing.
 Following = Literal["all", "checks", "nothing"]
 
@@ -195,6 +195,8 @@ def _plan_in_pool(node: Node, server: str, service: str, settings: Settings, fol
     model = pool.model(staying=())
     given = {path.split("/")[0].strip().partition(" ")[0] for path in settings}
     has_own_check = not KINDS.isdisjoint(given)
+    if "uthreshold" in given:  # the lthreshold of the others may be above it
+        given.add("lthreshold")
     is_second_port = endpoint.address in pool  # which is probably another application
 
     def wants(keyword: str) -> bool:
@@ -202,12 +204,12 @@ def _plan_in_pool(node: Node, server: str, service: str, settings: Settings, fol
             return follows != "nothing" and not has_own_check and not is_second_port
         return follows == "all" and keyword not in given
 
-    # The script of a lone server may be for that host alone, as one that fences it.
-    own_hooks = [line for line in model.lines if line.keyword in HOOKS and len(pool.endpoints) == 1]
+    is_one_host = len({each.address for each in pool.endpoints}) == 1
+    personal = [line for line in model.lines if line.keyword in PERSONAL and is_one_host]
     inherited = inherit(
-        layout, model, endpoint, lambda line: wants(line.keyword) and line not in own_hooks, marks_checks=True
+        layout, model, endpoint, lambda line: wants(line.keyword) and line not in personal, marks_checks=True
     )
-    unshared = {*model.differing, *(line.keyword for line in own_hooks)}
+    unshared = {*model.differing, *(line.keyword for line in personal)}
     differing = sorted(filter(wants, unshared - given))
     if follows == "checks":  # the nodes see different lines
         others = {*unshared, *(line.keyword for line in model.lines)} - KINDS - FOR_CHECKS - given

@@ -117,6 +117,44 @@ def test_a_new_server_does_not_get_the_script_of_a_lone_one():
     assert (MAIN.read_text().count("web1"), servers()["10.0.0.9:8080"]) == (1, ["TCP_CHECK"])
 
 
+@pytest.mark.parametrize(
+    "line", ['notify_up "/bin/true web%d"', 'notify_down "/bin/true web%d"', "snmp_name web%d"]
+)
+@pytest.mark.parametrize(
+    ("first", "words"),
+    [
+        ("weight 0\n", ("add-server", "10.0.0.9")),
+        ("", ("set", "real_server", "10.0.0.2", "10.0.0.9")),
+    ],
+)
+def test_a_new_server_does_not_get_what_names_the_only_other_active_one(run, line, first, words):
+    MAIN.write_text(pool(f"{first}{line % 1}\n{TCP}", f"{line % 2}\n{TCP}"))
+    status, text = run(*words, "--service", SHOP)
+    assert (status, f"single servers have: {line.split()[0]}" in text) == (0, True), text
+    assert (MAIN.read_text().count("web2"), servers()["10.0.0.9:8080"]) == (1, ["TCP_CHECK"])
+
+
+def test_a_script_that_a_drained_server_has_too_is_passed_on():
+    script = 'notify_down "/bin/true page"\n'
+    MAIN.write_text(pool("weight 0\n" + script + TCP, script + TCP))
+    findings("add_server", "10.0.0.9", service=SHOP)
+    assert MAIN.read_text().count("page") == 3
+
+
+def test_two_ports_of_one_host_do_not_pass_its_script_on():
+    text = pool(*['notify_down "/bin/true web1"\n' + TCP] * 2)
+    MAIN.write_text(text.replace("10.0.0.2 8080", "10.0.0.1 8081"))
+    findings("add_server", "10.0.0.9:8080", service=SHOP)
+    assert MAIN.read_text().count("web1") == 2
+
+
+def test_a_uthreshold_that_is_given_replaces_both_thresholds_of_the_pool(run):
+    MAIN.write_text(pool(*["uthreshold 1000\nlthreshold 800\n" + TCP] * 2))
+    status, text = run("add-server", "10.0.0.9", "--service", SHOP, "--set", "uthreshold", "100")
+    assert status == 0, text
+    assert (unindented().count("uthreshold 100\n"), unindented().count("lthreshold")) == (1, 2)
+
+
 def test_nodes_that_see_different_weights_still_pass_the_check_on():
     MAIN.write_text(pool(*["@lb1 weight 5\n@lb2 weight 6\n" + TCP] * 2))
     assert "weight" in findings("add_server", "10.0.0.9", service=SHOP)["differs-from-pool"].summary
