@@ -21,11 +21,11 @@ from typing import Final, NamedTuple
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config import build
-from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.absences import changes_by_absence
+from keepalive_py.daemon.reload.absences import changes_by_absence, turned_to_multicast
 from keepalive_py.daemon.reload.checkout import adapt_to_checkout
 from keepalive_py.daemon.reload.loading import apply_options_and_vet, map_to_template, node_of
 from keepalive_py.editing.document import Splice, spliced
@@ -401,9 +401,9 @@ def _first_changed_line(old: Content, new: bytes) -> int:
 def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
     """Yield the errors that the edit has introduced, and for which a reload would be refused.
 
-    These are the settings that would newly be ignored, and missing lines whose default changes a service.
-    An edit is also refused if it empties a service, a group or an instance. A reload takes that as a wish to
-    remove it, but whoever removes one server has not asked for the end of its service.
+    These are the settings that would newly be ignored, and missing lines whose default changes a service
+    or an instance. An edit is also refused if it empties a service, a group or an instance. A reload takes
+    that as a wish to remove it, but whoever removes one server has not asked for the end of its service.
     """
     if after.config is None:
         yield from errors_of({"": after})
@@ -416,6 +416,10 @@ def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnosti
         # A copied block repeats the errors of its original.
         if is_emptied and (diagnostic.code, diagnostic.summary) not in known:
             yield diagnostic
+    if before.config is None:
+        return
+    for where, summary in turned_to_multicast(before.config, after.config):
+        yield Diagnostic(Severity.ERROR, "changes-transport", summary, where)
     defaults = [diagnostic for diagnostic in new if diagnostic.code == "default-used"]
-    if defaults and before.config is not None and any(changes_by_absence(before.config, after.config, {})):
+    if defaults and any(changes_by_absence(before.config, after.config, {})):
         yield from defaults

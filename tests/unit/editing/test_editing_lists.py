@@ -216,6 +216,13 @@ def test_the_first_and_the_last_peer_change_the_transport():
     assert not warnings("add", f"{WEB}/unicast_peer", "10.0.0.3")
 
 
+def test_the_last_peer_stays_while_the_instance_has_keywords_of_unicast():
+    MAIN.write_text(TEXT.replace("    unicast_peer", "    unicast_src_ip 10.0.0.1\n    unicast_peer"))
+    refused("would turn to multicast", "unset", f"{WEB}/unicast_peer", "10.0.0.2")
+    saved("unset", f"{WEB}/unicast_src_ip")
+    assert "10.0.0.2" not in saved("unset", f"{WEB}/unicast_peer", "10.0.0.2")
+
+
 def test_a_block_that_exists_is_compared_with_its_original():
     MAIN.write_text(TEXT + OTHERS)
     assert not warnings("add", "vrrp_instance b", like="a", settings={"virtual_router_id": 2})
