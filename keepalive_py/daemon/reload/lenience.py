@@ -11,12 +11,13 @@ that takes an instance, a check or a tracker out of service while the files stil
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
 from keepalive_py.config.blocks.vrrp.used_interfaces import used_interfaces
 from keepalive_py.config.language.diagnostics import Diagnostic
-from keepalive_py.config.model import Config
+from keepalive_py.config.model import Config, RealServer
 from keepalive_py.config.references import Reference, ipv6_addresses
 from keepalive_py.config.vrrp_trackers import trackers_of
 
@@ -29,6 +30,10 @@ INCONSISTENT: Final = frozenset({
     "ops-fullnat", "peer-is-virtual", "ports-differ", "regex-option-ignored", "repeated", "sync-group",
     "thresholds", "two-groups", "vrrp-consistency", "wrong-family",
 })  # fmt: skip
+# Without one of these, a script could run as root, or unchecked.
+OF_SCRIPT_SECURITY: Final = ("enable_script_security", "script_user", "user")
+# Without one of these, a check would test another port, or expect another answer.
+OF_CHECK_TARGET: Final = ("connect_port", "status_code")
 # How `Reference.user` begins for the interfaces and addresses that no health check depends on.
 OF_VRRP: Final = ("vrrp_", "static", "garp_group", "default_interface", "interface_up_down_delays")
 
@@ -38,18 +43,25 @@ class Lenience:
 
     def __init__(self, old: Config, new: Config) -> None:
         self._old = old
-        self._loses_tracker = any(
-            trackers - _trackers(new, name)
-            for name in old.vrrp_instances.keys() & new.vrrp_instances.keys()
-            if (trackers := _trackers(old, name))
+        instances = _continued_instances(old, new)
+        self._loses_tracker = any(_trackers(old, was) - _trackers(new, name) for was, name in instances)
+        self._changes_family = any(
+            old.vrrp_instances[was].family is not new.vrrp_instances[name].family for was, name in instances
         )
-        self._needed = set(_needs_of_running_blocks(old, new))
-        self.loses_check = _loses_check(old, new)  # a running server is left with fewer checks
+        self._needed = set(_needs_of_running_blocks(new, {name for _, name in instances}))
+        changed = list(_servers_with_lost_checks(old, new))
+        self._changes_check = bool(changed)
+        # A running server loses a script, and one of those that the files name for it cannot run.
+        self.loses_check = any(now.checks_left_out and _scripts(was) - _scripts(now) for was, now in changed)
 
     def tolerates(self, loss: Diagnostic) -> bool:
         # Each message about a tracker that does not count has this word.
         if loss.code == "vrrp-consistency" and "tracked" in loss.summary:
             return not self._loses_tracker
+        if loss.code == "wrong-family":  # the first address decides, so those that run may be left out
+            return not self._changes_family
+        if loss.keyword in OF_SCRIPT_SECURITY or (loss.keyword in OF_CHECK_TARGET and self._changes_check):
+            return False
         return loss.is_readable or loss.code in INCONSISTENT
 
     def tolerates_lack(self, reference: Reference) -> bool:
@@ -74,17 +86,22 @@ def _trackers(config: Config, instance: str) -> set[tuple[str, str]]:
     return {tracker[:2] for tracker in trackers_of(config.vrrp_instances[instance], group, config)}
 
 
-def _needs_of_running_blocks(old: Config, new: Config) -> Iterator[str]:
+def _continued_instances(old: Config, new: Config) -> set[tuple[str, str]]:
+    """Return the old and the new name of each instance that keeps its name, or one of its addresses."""
+    owners = {line.address: name for name, each in old.vrrp_instances.items() for line in each.all_addresses}
+    return {(name, name) for name in old.vrrp_instances.keys() & new.vrrp_instances.keys()} | {
+        (owners[line.address], name)
+        for name, instance in new.vrrp_instances.items()
+        for line in instance.all_addresses
+        if name not in old.vrrp_instances and line.address in owners
+    }
+
+
+def _needs_of_running_blocks(new: Config, running: set[str]) -> Iterator[str]:
     """Yield the interfaces and addresses, named as in `Reference`, without which a running instance fails.
 
-    An instance also counts as running if it has an address of one, or shares a sync group with one.
+    An instance also counts as running if it shares a sync group with one.
     """
-    addresses = {line.address for instance in old.vrrp_instances.values() for line in instance.all_addresses}
-    running = {
-        name
-        for name, instance in new.vrrp_instances.items()
-        if name in old.vrrp_instances or any(line.address in addresses for line in instance.all_addresses)
-    }
     groups = [group for group in new.vrrp_groups.values() if running.intersection(group.members)]
     titles = {f"vrrp_sync_group {group.name}" for group in groups}
     titles.update(f"vrrp_instance {name}" for name in running.union(*(group.members for group in groups)))
@@ -92,20 +109,15 @@ def _needs_of_running_blocks(old: Config, new: Config) -> Iterator[str]:
     yield from (f"{each.address} on {each.interface}" for each in ipv6_addresses(new) if each.user in titles)
 
 
-def _loses_check(old: Config, new: Config) -> bool:
-    incomplete = {
-        (vs.identity, rs.endpoint): rs
-        for vs in new.virtual_servers
-        for rs in vs.real_servers
-        if rs.checks_left_out
-    }
-    return bool(incomplete) and any(
-        _scripts(after.checks) < _scripts(rs.checks)
-        for vs in old.virtual_servers
-        for rs in vs.real_servers
-        if (after := incomplete.get((vs.identity, rs.endpoint)))
-    )
+def _servers_with_lost_checks(old: Config, new: Config) -> Iterator[tuple[RealServer, RealServer]]:
+    """Yield the old and the new form of each server that stays, and of which a check changes or goes."""
+    servers = {(vs.identity, rs.endpoint): rs for vs in new.virtual_servers for rs in vs.real_servers}
+    for vs in old.virtual_servers:
+        for before in vs.real_servers:
+            after = servers.get((vs.identity, before.endpoint))
+            if after and any(check not in after.checks for check in before.checks):
+                yield before, after
 
 
-def _scripts(checks: tuple[object, ...]) -> int:
-    return sum(hasattr(check, "script") for check in checks)
+def _scripts(server: RealServer) -> Counter[str]:
+    return Counter(script.command for check in server.checks if (script := getattr(check, "script", None)))

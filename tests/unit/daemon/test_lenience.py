@@ -18,6 +18,8 @@ WEIGHTED = "track_script {;app weight 2;}"
 USER = "global_defs {;script_user nobody;};"
 SECURE = "global_defs {;enable_script_security;};"
 MISC = "MISC_CHECK {;misc_path /bin/true;}"
+TCP = "TCP_CHECK {;connect_port 8080;}"
+HTTP = "HTTP_GET {;url {;path /;status_code 401;};}"
 ALLOW = "allow_address_group office {;192.0.2.0/24;};"
 
 
@@ -54,6 +56,8 @@ APPLIED = {
     "a new check that is not there yet": (service(), service(MISC.replace("/bin/true", "/not/yet"))),
     "a new instance without its interface": (A, A + instance(name="B", interface="later0")),
     "a new tracked file": (A, "track_file f {;file /not/yet;};" + instance("track_file {;f;}")),
+    "no port for a new check": (service(), service(TCP.replace("8080", "0"))),
+    "a new address of the other family": (A, instance(address="192.0.2.65;2001:db8::1")),
     "another port with DR": (service(), service().replace("10.0.0.1 53", "10.0.0.1 54")),
 }
 REFUSED = {
@@ -88,6 +92,20 @@ REFUSED = {
     ),
     "the script of a check": (service(MISC), service(MISC.replace("/bin/true", "/not/yet"))),
     "the account of a check": (service(MISC), SECURE + service(MISC)),
+    "a check beside a new one": (
+        service(MISC),
+        service(f"{MISC.replace('true', 'true;user nonesuch')};{MISC.replace('true', 'false')}"),
+    ),
+    "the port of a check": (service(TCP), service(TCP.replace("8080", "80800"))),
+    "the status of a check": (service(HTTP), service(HTTP.replace("401", "4011"))),
+    "the tracker of a renamed instance": (
+        TRACKER + instance(TRACKS),
+        instance(TRACKS, name="B", address="192.0.2.65"),
+    ),
+    "the family of a running address": (A, instance(address="2001:db8::1;192.0.2.65")),
+    "a misplaced script_user": (USER + service(MISC), "script_user nobody;" + service(MISC)),
+    "a misplaced user": (service(MISC.replace("true", "true;user nobody")), service(MISC + ";user nobody")),
+    "misplaced script security": (USER + SECURE + A, USER + "enable_script_security;" + A),
     "a misplaced access list": (service(), ALLOW + service("waddr_group_name office")),
     "an emptied access list": tuple(
         lists + service(lines="lb_kind DR;protocol TCP;waddr_group_name office")
