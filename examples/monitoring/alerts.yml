@@ -61,12 +61,13 @@ groups:
           ) == 0
           unless on (instance) keepalive_problem{kind="routing_daemon_silent"} > 0
 
-      # The nodes without a routing daemon, all of whose addresses other nodes announce.
+      # The nodes without a routing daemon, all of whose addresses other nodes announce. A VRRP master keeps its clients.
       - record: keepalive:out_of_bgp
         expr: >-
           group by (instance) (keepalive_problem{kind="routing_daemon_silent"} > 0)
           and on (instance) keepalive_vip_state
           unless on (instance) (keepalive_vip_state unless on (vip) keepalive:announced)
+          unless on (instance) keepalive_vrrp_master == 1
 
       # The next three are 0 or 1 for each address. Grafana's tiles add them up.
       - record: keepalive:vip_announced_nowhere

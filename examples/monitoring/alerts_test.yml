@@ -664,6 +664,20 @@ tests:
           - {labels: '{alertname="AllUplinksDown"}', value: 1}
           - {labels: '{alertname="CriticalProblem"}', value: 1}
 
+  - name: a VRRP master that loses its route with the routing daemon pages
+    interval: 30s
+    input_series:
+      - {series: 'keepalive_vip_state{instance="lb1", vip="192.0.2.10", state="announced"}', values: "1x10"}
+      - {series: 'keepalive_vip_state{instance="lb2", vip="192.0.2.10", state="announced"}', values: "1x10"}
+      - {series: 'keepalive_vrrp_master{instance="lb1", vip="198.51.100.10"}', values: "1x10"}
+      - {series: 'keepalive_vrrp_other_master{instance="lb1", vip="198.51.100.10"}', values: "0x10"}
+      - {series: 'keepalive_problem{instance="lb1", kind="routing_daemon_silent", severity="warning"}', values: "1x10"}
+      - {series: 'keepalive_problem{instance="lb1", kind="no_route_to_client", severity="critical"}', values: "1x10"}
+    promql_expr_test:
+      - expr: group by (alertname) (ALERTS{alertstate="firing", severity="page"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="CriticalProblem"}', value: 1}]
+
   - name: another text than the cluster's pages after two minutes
     interval: 30s
     input_series:
