@@ -26,6 +26,7 @@ from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
 from keepalive_py.diagnosis.firewall import (
     NEW,
     TO_LOCAL,
+    Drop,
     Hook,
     Packet,
     Simulation,
@@ -54,10 +55,14 @@ ACCESS_LIST_ADVICE: Final = "the clients in an allow_address_group or deny_addre
 
 
 class Denial(NamedTuple):
-    """A rule that denies a client at `input`, certainly or possibly."""
+    """A rule that denies a client at `input`, certainly or possibly.
+
+    It `is_by_zone` if the client's zone of firewalld merely lacks the port, and has others.
+    """
 
     evidence: str
     is_certain: bool = False
+    is_by_zone: bool = False
 
 
 class InputFilters:
@@ -81,7 +86,9 @@ class InputFilters:
         # If the firewall closes this port to everybody on all addresses, the rule may never have been meant
         # for the service. That is only a warning.
         is_critical = denial.is_certain and not (
-            self._is_port_closed_to_all(service) or self._is_port_unknown_to_firewalld(service)
+            self._is_port_closed_to_all(service)
+            or self._is_port_unknown_to_firewalld(service)
+            or (denial.is_by_zone and self._is_public(service))
         )
         severity = Severity.CRITICAL if is_critical else Severity.WARNING
         list_advice = "" if self._checks.has_fullnat_patches else ACCESS_LIST_ADVICE
@@ -119,6 +126,16 @@ class InputFilters:
             for link in self._checks.host.links.values()
             if link.is_up
         )
+
+    def _is_public(self, service: Service) -> bool:
+        """Return whether `input` admits a client from the internet, on the link of the default route."""
+        client = ANY_CLIENT[service.key.family]
+        route = self._checks.host.route(client)
+        if route is None:
+            return False
+        link = (route.link.ifindex, route.link.name)
+        request = replace(_at_input(self._request(service)), source=client, incoming=link)
+        return not dropping(self._checks.ruleset, Hook.INPUT, request)
 
     def _request(self, service: Service) -> Packet:
         return replace(self._checks.first_packet(service), state=NEW)
@@ -173,13 +190,14 @@ class InputFilters:
 
 
 def _strongest(denials: Iterator[Denial]) -> Denial | None:
-    """Return the first certain denial, or else the first possible one."""
-    first_possible: Denial | None = None
+    """Return the first certain denial, or else the first by a zone, or else the first possible one."""
+    strongest: Denial | None = None
     for denial in denials:
-        if denial.is_certain:
+        if denial.is_certain and not denial.is_by_zone:
             return denial
-        first_possible = first_possible or denial
-    return first_possible
+        if strongest is None or (denial.is_certain and not strongest.is_certain):
+            strongest = denial
+    return strongest
 
 
 def _lowest_address_from(minimum: float, spans: list[Span]) -> int | None:
@@ -206,6 +224,16 @@ def _is_dropped_at_forward(simulation: Simulation, service: Service, packet: Pac
     return True
 
 
+def _is_by_zone(simulation: Simulation, drop: Drop) -> bool:
+    """Return whether firewalld drops a packet like that to any unused port, and admits its client to some."""
+    if drop.base.table.name != FIREWALLD:
+        return False
+    unused = simulation.drop(Hook.INPUT, replace(drop.packet, target_port=UNUSED_PORT))
+    if unused is None or unused.rule != drop.rule:
+        return False
+    return not simulation.drop(Hook.INPUT, replace(drop.packet, target_port=0))
+
+
 def _denials_of_packet(
     simulation: Simulation, service: Service, packet: Packet, client: str, has_fullnat_patches: bool
 ) -> Iterator[Denial]:
@@ -221,6 +249,8 @@ def _denials_of_packet(
         return
     drop = simulation.drop(Hook.INPUT, _at_input(packet))
     if drop:
-        yield Denial(f"{drop.rule} denies {client}", is_certain=True)
+        yield Denial(
+            f"{drop.rule} denies {client}", is_certain=True, is_by_zone=_is_by_zone(simulation, drop)
+        )
     else:
         yield Denial(f"{rule} may deny {client}")

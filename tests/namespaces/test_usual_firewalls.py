@@ -8,7 +8,7 @@ import pytest
 from lab.firewall_cases import *  # noqa: F403
 from lab.firewall_cases import commands_of_manual, require_advice, require_service
 from lab.firewalls import FIREWALLS
-from lab.remedies import ON_SERVER, Case, Visit, faulty_site, firewall
+from lab.remedies import DOCTOR, ON_SERVER, Case, Visit, faulty_site, firewall
 from lab.setups import OTHER, Setup, rule, running
 from lab.site import TIMEOUT
 
@@ -56,6 +56,29 @@ def test_the_commands_of_the_manual_let_adverts_pass(tmp_path, program):
         pair.backup.start_and_wait()
         eventually(hears_master, within=TIMEOUT, what=pair.backup.tail)
         assert pair.masters() == [pair.node]
+
+
+@pytest.mark.release
+def test_a_zone_that_lacks_a_public_port_is_a_warning_and_a_denied_client_is_critical(tmp_path):
+    case = Case("filter_bypassed", DOCTOR)
+    rich = "rich-rule='rule family=ipv4 source address=10.9.0.0/24 port port=80 protocol=tcp reject'"
+    steps = [
+        (["--add-port=80/tcp", "--zone=internal --add-source=10.2.0.0/24"], "warning"),
+        ([f"--add-{rich}"], "critical"),
+        ([f"--remove-{rich}", "--zone=drop --add-source=10.9.0.0/24"], "critical"),
+        # The service is for the zone `internal` alone.
+        (["--zone=drop --remove-source=10.9.0.0/24", "--remove-port=80/tcp",
+          "--zone=internal --add-port=80/tcp"], "critical"),
+    ]  # fmt: skip
+    with (
+        faulty_site(tmp_path, case, "nftables") as farm,
+        FIREWALLS["firewalld"](farm.node, tmp_path / "wall") as wall,
+    ):
+        wall.start()
+        for changes, severity in steps:
+            wall.shell("\n".join(f"firewall-cmd {change}" for change in changes))
+            rows = Visit(farm, case).remaining(DOCTOR)
+            assert [row["severity"] for row in rows if row["kind"] == case.kind] == [severity], changes
 
 
 def test_a_table_that_a_process_owns_gets_no_command(tmp_path):
