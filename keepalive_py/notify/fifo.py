@@ -10,6 +10,7 @@ import contextlib
 import errno
 import os
 import select
+from collections import deque
 
 from keepalive_py.system.accounts import Account
 from keepalive_py.system.atomic_write import ForeignFile, make_fifo, open_fifo
@@ -17,6 +18,7 @@ from keepalive_py.text import decode_text, encode_text
 
 MODE = 0o644  # less the umask
 MAX_UNREAD = 1 << 20  # bytes; the largest pipe that a reader without privileges can ask for
+REMEMBERED_LINES = 4096  # more than a pipe of the usual size holds
 
 
 class FifoError(Exception):
@@ -31,6 +33,7 @@ class Fifo:
         self.path = path
         self.created = False
         self.descriptor = -1
+        self._written: deque[str] = deque(maxlen=REMEMBERED_LINES)
         self._owners = allowed_owners(owner)
         self.created = create(path)
         try:
@@ -50,6 +53,7 @@ class Fifo:
             raise FifoError(f"notify fifo {self.path} is full: lines are lost until it is read") from None
         except OSError as error:
             raise FifoError(f"notify fifo {self.path}: {error.strerror}") from None
+        self._written.append(line)
 
     def has_unread(self) -> bool:
         """Return whether the FIFO has lines that no reader has taken yet."""
@@ -58,11 +62,14 @@ class Fifo:
         return bool(readable.poll(0))
 
     def take_unread(self) -> list[str]:
-        """Read the lines that no reader has taken yet."""
+        """Read the lines that no reader has taken yet. One that a reader has only begun is returned whole."""
         try:
-            return decode_text(os.read(self.descriptor, MAX_UNREAD)).splitlines(keepends=True)
+            lines = decode_text(os.read(self.descriptor, MAX_UNREAD)).splitlines(keepends=True)
         except BlockingIOError:
             return []
+        if 0 < len(lines) <= len(self._written) and self._written[-len(lines)].endswith(lines[0]):
+            lines[0] = self._written[-len(lines)]
+        return lines
 
     def has_other_reader(self) -> bool:
         """Return whether another process has the FIFO open for reading. If that is unknown, return True.

@@ -94,7 +94,7 @@ REFUSED = {
     "the account of a check": (service(MISC), SECURE + service(MISC)),
     "a check beside a new one": (
         service(MISC),
-        service(f"{MISC.replace('true', 'true;user nonesuch')};{MISC.replace('true', 'false')}"),
+        service(f"{MISC.replace('/bin/true', '/not/yet')};{MISC.replace('true', 'false')}"),
     ),
     "the port of a check": (service(TCP), service(TCP.replace("8080", "80800"))),
     "the status of a check": (service(HTTP), service(HTTP.replace("401", "4011"))),

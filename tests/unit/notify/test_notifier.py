@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import signal
 from collections.abc import Callable
@@ -20,6 +21,7 @@ from keepalive_py.health.events import ServerDown, ServerUp, ServiceWithdrawn
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.notify import notifier as notifier_module
+from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import MAX_QUEUED_SCRIPTS, MAX_RUNNING, LaunchFailed
 from keepalive_py.system import log, registry
@@ -268,3 +270,13 @@ async def test_a_reload_restarts_the_reader_only_as_keepalived_and_loses_no_line
         LINE.decode().replace("DOWN", "UP"),
     ]
     await notifier.close(keep_table=False)
+
+
+def test_a_line_that_the_reader_has_only_begun_is_taken_whole(tmp_path):
+    lines = [f'INSTANCE "{name}" MASTER 100\n' for name in "ABC"]
+    with contextlib.closing(Fifo(str(tmp_path / "fifo"), None)) as fifo:
+        for line in lines:
+            fifo.write(line)
+        os.read(fifo.descriptor, len(lines[0]) + 5)
+
+        assert fifo.take_unread() == lines[1:]
