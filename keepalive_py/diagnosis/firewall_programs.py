@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from keepalive_py.diagnosis.firewall import Hook, Packet, Ruleset
+from keepalive_py.diagnosis.firewall import INVALID, Hook, Packet, Ruleset
 from keepalive_py.kernel.codecs.nft_rules import Table
 
 FIREWALLD: Final = "firewalld"  # the name of its table
 UFW_PREFIX: Final = "ufw"  # of its chains
 UFW_CHAINS: Final = ("ufw-before-input", "ufw6-before-input")  # empty while ufw is disabled
 PERMANENT: Final = "also with --permanent"
+SEE_MANUAL: Final = "the manual's page on firewalls has the command for DR and TUN"
 
 
 def advice_for_program(
@@ -30,10 +31,15 @@ def advice_for_program(
     port = ""
     if packet.protocol and packet.target_port:
         port = f"{packet.target_port}/{packet.protocol.name.lower()}"
+    is_invalid_request = packet.state == INVALID and packet.source is None
+    if table.name == FIREWALLD and is_invalid_request:
+        return f"exempt the service from conntrack with a direct rule of firewall-cmd; {SEE_MANUAL}"
     if table.name == FIREWALLD:
         return _for_firewalld(hook, port)
     is_policy_of_ufw = meets_policy and any(ruleset.rules(table, chain) for chain in UFW_CHAINS)
     if is_policy_of_ufw or any(chain.startswith(UFW_PREFIX) for chain in chains):
+        if is_invalid_request:
+            return f"accept the invalid packets of the service in ufw's before.rules; {SEE_MANUAL}"
         return _for_ufw(hook, port)
     if any(base.is_owned for base in bases):
         return f"allow {port or 'these packets'} in the program that owns the table {table.name}"

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, partial
 from itertools import islice
 from typing import Final
 
@@ -64,6 +64,7 @@ from keepalive_py.net import IPVS, Address, Family, Protocol
 from keepalive_py.plan.table import Table
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.kernel import has_kernel_fullnat
+from keepalive_py.wire.tcp import ACK
 
 IPVS_PRIORITY: Final = 99  # of its hooks at input and forward
 DNAT_PRIORITY: Final = -100  # of the nftables dataplane at prerouting
@@ -321,10 +322,36 @@ class NodeChecks:
                 match = packets_like(request, key.fwmark)
                 yield firewall_problem(ruleset, drop, match, "the packets of clients", str(key))
                 return
+        if drop := self.drop_of_invalid(service):
+            packets = "the packets of clients after their SYN"
+            problem = firewall_problem(ruleset, drop, packets_like(request, key.fwmark), packets, str(key))
+            evidence = f"{drop.rule}: conntrack follows IPVS and sees no answer, so they are invalid"
+            # It is not certain, because the answers may come back through this node all the same.
+            yield replace(problem, evidence=evidence, severity=Severity.WARNING)
         for server in service.servers:
             route = self.host.route(server.endpoint.address)
             if route is not None and not route.is_local and server.forwarding is not Forwarding.TUN:
                 yield from islice(self._server_drops(ruleset, service, server, route, request), 1)
+
+    def drop_of_invalid(self, service: Service) -> Drop | None:
+        """Return what drops a client's ACK to a DR or TUN server, although it admits a valid one.
+
+        With `net.ipv4.vs.conntrack`, conntrack keeps the entry of the SYN, and waits for its answer.
+        """
+        request = self.first_packet(service)
+        if not self.passes_input or request.protocol is not Protocol.TCP or request.state is None:
+            return None
+        direct = (server for server in service.servers if server.forwarding not in TRANSLATED)
+        if all(self.host.is_local(server.endpoint.address) for server in direct):
+            return None
+        if read_sysctl(CONNTRACK) != "1":
+            return None
+        ack = replace(request, tcp_flags=ACK, status=0)
+        for hook in (Hook.PREROUTING, Hook.INPUT):
+            find = partial(dropped_from_outside, self.ruleset, self.host, hook, before=self.priority)
+            if (drop := find(replace(ack, state=INVALID))) and not find(replace(ack, state=ESTABLISHED)):
+                return drop
+        return None
 
     def _server_drops(
         self, ruleset: KernelRuleset, service: Service, server: Server, route: Route, request: Packet

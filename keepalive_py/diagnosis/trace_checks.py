@@ -32,7 +32,7 @@ from keepalive_py.config.model import Forwarding
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, forwards_from, link_setting
 from keepalive_py.diagnosis import transfer
-from keepalive_py.diagnosis.firewall import Packet
+from keepalive_py.diagnosis.firewall import INVALID, Packet
 from keepalive_py.diagnosis.firewall_remedies import (
     Match,
     accepting_remedy,
@@ -52,7 +52,7 @@ from keepalive_py.kernel.codecs.nft_trace import DROP, Trace
 from keepalive_py.kernel_resources import LIMITS_TABLE, PREFIX
 from keepalive_py.net import Address, Family, Protocol
 from keepalive_py.problem import Problem, Severity
-from keepalive_py.wire.tcp import RST
+from keepalive_py.wire.tcp import RST, SYN
 
 # For each way in which a rule can change a packet: the problem's kind, and the start of its text.
 MISDIRECTED: Final = {
@@ -391,6 +391,8 @@ class TraceChecks:
             packet = Packet(
                 family=source.family, protocol=protocol, source=source.address, source_port=source.port
             )
+        elif not header.flags & SYN and self._checks.drop_of_invalid(self._service):
+            packet = replace(packet, state=INVALID)
         table = Table(event.family, event.table)
         what = (
             f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._packets_label(trace)}"

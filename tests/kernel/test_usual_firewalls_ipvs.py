@@ -1,10 +1,16 @@
 """firewalld and ufw on a node with IPVS."""
 
+import textwrap
+from functools import partial
+
 import pytest
 from lab.firewall_cases import *  # noqa: F403
-from lab.firewall_cases import commands_of_manual, require_service
+from lab.firewall_cases import MANUAL, PROGRAMS, TRACKING, commands_of_manual, require_service
 from lab.firewalls import FIREWALLS
-from lab.remedies import DOCTOR, STATUS, Case, Visit, faulty_site
+from lab.remedies import DOCTOR, STATUS, Case, V, Visit, faulty_site, shell
+from lab.site import TIMEOUT
+
+from keepalive_py.lab.waiting import eventually
 
 
 @pytest.fixture
@@ -12,9 +18,13 @@ def dataplane():
     return "ipvs"
 
 
+def drops(visit, source):
+    return [row for _, row in visit.problems(source) if row["kind"] == "firewall_drops"]
+
+
 @pytest.mark.release  # CI has NAT and FULLNAT
 @pytest.mark.parametrize("program", FIREWALLS)
-def test_direct_routing_needs_only_the_port(tmp_path, program):
+def test_direct_routing_without_and_with_conntrack(tmp_path, program):
     case = Case("firewall_drops", STATUS, "DR")
     with (
         faulty_site(tmp_path, case, "ipvs") as farm,
@@ -26,3 +36,21 @@ def test_direct_routing_needs_only_the_port(tmp_path, program):
         wall.shell(commands_of_manual(program, "node"))
         wall.reload()
         require_service(visit, STATUS, DOCTOR)
+
+        shell(farm.node, TRACKING)  # as for another service with NAT or FULLNAT
+        assert not visit.ask()
+        farm.daemon.reload_and_wait()
+        for source, severity in ((STATUS, "warning"), (DOCTOR, "critical")):  # simulated, and seen
+            (drop,) = eventually(partial(drops, visit, source), within=TIMEOUT, what=farm.daemon.tail)
+            assert drop["severity"] == severity
+            assert PROGRAMS[program] in drop["remedy"]
+            assert "DR and TUN" in drop["remedy"]
+        blocks = MANUAL.partition("### DR and TUN")[2].partition("\n## ")[0].split("\n\n")
+        (commands,) = (block for block in blocks if f"    {PROGRAMS[program]} " in block)
+        wall.shell(textwrap.dedent(commands).replace("192.0.2.10", V))
+        require_service(visit, STATUS, DOCTOR)
+
+        def sees_the_end():
+            return visit.ask() and "FIN_WAIT" in farm.node.output(["ipvsadm", "-Lnc"])
+
+        eventually(sees_the_end, within=TIMEOUT, what="a connection that has ended")

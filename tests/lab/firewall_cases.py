@@ -21,7 +21,7 @@ PROGRAMS = {"firewalld": "firewall-cmd", "ufw": "ufw"}
 
 def commands_of_manual(program, *roles):
     """Return the program's lines of the manual that have no comment, or one with any of the roles."""
-    section = MANUAL.partition("## firewalld and ufw")[2].partition("\n## ")[0]
+    section = MANUAL.partition("## firewalld and ufw")[2].partition("\n##")[0]
     lines = re.findall(rf"(?m)^    {PROGRAMS[program]} .*\n", section)
     chosen = [
         line for line in lines if "#" not in line or any(role in line.partition("#")[2] for role in roles)
