@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from functools import cache, partial
+from functools import cache, cached_property, partial
 from itertools import islice
 from typing import Final
 
@@ -107,6 +107,7 @@ class NodeChecks:
         elif self.has_ipvs:
             self.priority = IPVS_PRIORITY
         self._dataplane = dataplane
+        self._config = config
         # By virtual address: the VRRP instance that drops its packets, and the keyword, such as `no_accept`.
         self._dropped_by_vrrp = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
@@ -142,6 +143,10 @@ class NodeChecks:
     def ruleset(self) -> KernelRuleset:
         self._ruleset = self._ruleset or KernelRuleset()
         return self._ruleset
+
+    @cached_property
+    def _has_fullnat(self) -> bool:
+        return any(vs.has_fullnat for vs in self._config.virtual_servers)
 
     def examine(self, service: Service, table: Table | None = None) -> Iterator[Finding]:
         yield self._address_finding(service)
@@ -337,6 +342,7 @@ class NodeChecks:
         """Return what drops a client's ACK to a DR or TUN server, although it admits a valid one.
 
         With `net.ipv4.vs.conntrack`, conntrack keeps the entry of the SYN, and waits for its answer.
+        Beside FULLNAT, the daemon's own rules let that entry expire at once (`session_rules.timeouts`).
         """
         request = self.first_packet(service)
         if not self.passes_input or request.protocol is not Protocol.TCP or request.state is None:
@@ -344,7 +350,7 @@ class NodeChecks:
         direct = (server for server in service.servers if server.forwarding not in TRANSLATED)
         if all(self.host.is_local(server.endpoint.address) for server in direct):
             return None
-        if read_sysctl(CONNTRACK) != "1":
+        if read_sysctl(CONNTRACK) != "1" or self._has_fullnat:
             return None
         ack = replace(request, tcp_flags=ACK, status=0)
         for hook in (Hook.PREROUTING, Hook.INPUT):

@@ -7,8 +7,8 @@ import pytest
 from lab.firewall_cases import *  # noqa: F403
 from lab.firewall_cases import MANUAL, PROGRAMS, TRACKING, commands_of_manual, require_service
 from lab.firewalls import FIREWALLS
-from lab.remedies import DOCTOR, STATUS, Case, V, Visit, faulty_site, shell
-from lab.site import TIMEOUT
+from lab.remedies import DOCTOR, STATUS, Case, V, Visit, faulty_site, firewall, rows_of, shell
+from lab.site import TIMEOUT, service
 
 from keepalive_py.lab.waiting import eventually
 
@@ -37,7 +37,7 @@ def test_direct_routing_without_and_with_conntrack(tmp_path, program):
         wall.reload()
         require_service(visit, STATUS, DOCTOR)
 
-        shell(farm.node, TRACKING)  # as for another service with NAT or FULLNAT
+        shell(farm.node, TRACKING)  # as for another service with NAT
         assert not visit.ask()
         farm.daemon.reload_and_wait()
         for source, severity in ((STATUS, "warning"), (DOCTOR, "critical")):  # simulated, and seen
@@ -54,3 +54,16 @@ def test_direct_routing_without_and_with_conntrack(tmp_path, program):
             return visit.ask() and "FIN_WAIT" in farm.node.output(["ipvsadm", "-Lnc"])
 
         eventually(sees_the_end, within=TIMEOUT, what="a connection that has ended")
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("beside", ["NAT", "FNAT"])
+def test_beside_fullnat_the_packets_of_direct_routing_are_not_called_invalid(tmp_path, beside):
+    config = service("DR") + service(beside).replace(f"{V} 80", f"{V} 81")
+    case = Case(
+        "firewall_drops", DOCTOR, "DR", config=config, node=firewall("input", "ct state invalid drop")
+    )
+    with faulty_site(tmp_path, case, "ipvs") as farm:
+        shell(farm.node, TRACKING)
+        is_reported = "firewall_drops" in {row["kind"] for row in rows_of(farm.doctor())}
+        assert (Visit(farm, case).ask(), is_reported) == (beside == "FNAT", beside == "NAT")
