@@ -191,6 +191,7 @@ class DaemonRuntime:
             launch, host.find_account, time.time, host.open_fifo, host.send_mail,
             self.credentials.refusal_reason,
             lambda config: [*host.examine_scripts(config), *ignored_omega(config, self.options)],
+            lambda: self.life_cycle.is_busy,
         )  # fmt: skip
         vrrp_options = VrrpOptions(
             state=self.state,

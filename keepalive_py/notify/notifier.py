@@ -44,6 +44,7 @@ class Notifier(Component):
     - `wall_time` returns the time for the header of a mail.
     - `refusal_reason` returns why a script may no longer run, or "".
     - `unmet_needs` returns the problems of scripts that cannot work under this daemon; see `script_needs`.
+    - `is_reload` tells whether a reload is under way. The daemon also changes its configuration on its own.
     """
 
     name = "notifications"
@@ -57,12 +58,14 @@ class Notifier(Component):
         transmit: SendMail = send_mail,
         refusal_reason: Callable[[Script], str] = lambda script: "",
         unmet_needs: Callable[[Config], list[Problem]] = lambda config: [],
+        is_reload: Callable[[], bool] = lambda: True,
     ) -> None:
         self.launch = launch
         self.account = account
         self.open_fifo = open_fifo
         self.refusal_reason = refusal_reason
         self._unmet_needs = unmet_needs
+        self._is_reload = is_reload
         self._needs = Condition()  # shows the problems of `unmet_needs` in the status
         self.wall_time = wall_time
         self.settings = GlobalDefs()
@@ -80,7 +83,7 @@ class Notifier(Component):
         """Use the settings of `config`. This comes early, so that they apply to the events of the reload too.
 
         A FIFO with the same settings stays open and keeps its reader, unless it was removed or replaced:
-        then no new reader could open it. Under the name keepalived, its script is started anew."""
+        then no new reader could open it. Under the name keepalived, a reload starts its script anew."""
         script_user_changed = _script_account(self.settings) != _script_account(config.global_defs)
         self.settings = config.global_defs
         self.mailer.configure(self.settings.mail)
@@ -90,7 +93,7 @@ class Notifier(Component):
             if settings not in configured or (script_user_changed and settings.script):
                 self.fifos.pop(settings).close()
         for settings in configured:
-            if settings in self.fifos and settings.script and identity.command_line():
+            if settings in self.fifos and settings.script and identity.command_line() and self._is_reload():
                 self.fifos[settings].restart_script()
             elif settings in self.fifos:
                 # The reload has just checked the security of the FIFO's script, so `repair` need not.

@@ -218,3 +218,17 @@ async def test_only_keepalived_s_ways_under_its_name_are_lenient(path, monkeypat
 
         assert len(runtime.running.config.virtual_servers) == 1 + is_applied
         assert any("lb_algo" in each.what for each in runtime.components.problems()) == is_applied
+
+
+async def test_only_a_reload_restarts_the_script_of_a_fifo(path, monkeypatch):
+    restarts = []
+    monkeypatch.setattr(sys, "argv", ["/usr/sbin/keepalived"])
+    monkeypatch.setattr("keepalive_py.notify.kept_fifo.KeptFifo.restart_script", lambda _: restarts.append(1))
+    write(path, f"global_defs {{;notify_fifo {path}.fifo;notify_fifo_script /bin/true;}};{service()}")
+    async with run_daemon(path) as daemon:
+        runtime = daemon.runtime
+        await runtime.reloader.activate(runtime.running.loaded)  # as when a missing script has appeared
+        assert not restarts
+
+        runtime.signal_handlers()[signal.SIGHUP]()
+        await until(lambda: restarts and not runtime.life_cycle.is_busy)
