@@ -7,6 +7,7 @@
 - `runner`: one session with its socket and timer.
 - `speaker`: all sessions of a configuration on an asyncio loop.
 - `process`: a speaker in a process of its own, because neighbors end a session after 50 ms without packets.
+- `priority`: the real-time priority of that process.
 - `supervisor`, `messages`: the main process's side of that process.
 - `component`: the checks that depend on sessions.
 - `handover`, `stand_in`: the sessions' way to the next program in an upgrade in place.

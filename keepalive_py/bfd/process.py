@@ -14,16 +14,14 @@ import gc
 import os
 import socket
 import sys
-from typing import Any, Final
+from typing import Any
 
 from keepalive_py.bfd import messages
+from keepalive_py.bfd.priority import realtime_priority
 from keepalive_py.bfd.speaker import Speaker
 from keepalive_py.health.verdict import Verdict
 from keepalive_py.system import log, succession
-from keepalive_py.system.process import go_realtime
 from keepalive_py.system.worker import Channel, run_worker
-
-PRIORITY: Final = 11  # of the real-time class: above VRRP, whose intervals are longer
 
 
 async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
@@ -35,10 +33,11 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
     speaker = Speaker(report)
     speaker.attach(asyncio.get_running_loop())
     gc.freeze()  # a collection of the long-lived objects would delay packets
-    try:
-        go_realtime(PRIORITY)
-    except OSError as error:
-        log.event(f"BFD runs without real-time priority ({error.strerror}): packets may be late under load")
+    with realtime_priority():
+        await _follow_messages(speaker, channel, received)
+
+
+async def _follow_messages(speaker: Speaker, channel: Channel, received: asyncio.Queue[Any]) -> None:
     message = await received.get()
     while isinstance(message, messages.Configure | messages.Heartbeat):
         with log.guard("BFD"):

@@ -7,28 +7,26 @@ module from its files, by name, and give it their sessions and sockets (see `sys
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 import sys
 
-from keepalive_py.bfd.process import PRIORITY, wait_for_successor
+from keepalive_py.bfd.priority import realtime_priority
+from keepalive_py.bfd.process import wait_for_successor
 from keepalive_py.bfd.speaker import Speaker
 from keepalive_py.system import succession
-from keepalive_py.system.process import go_realtime
 
 
 async def serve(end: socket.socket) -> None:
     """Take the sessions from the old daemon over the socket `end`, and run them for the new one."""
     speaker = Speaker(lambda name, verdict: None)
     speaker.attach(asyncio.get_running_loop())
-    with contextlib.suppress(OSError):
-        go_realtime(PRIORITY)
-    try:
-        speaker.resume(*succession.ask(end, succession.TAKE, timeout=None))
-    except OSError:  # there is no upgrade after all
-        return
-    await wait_for_successor(speaker, end)
-    speaker.close()
+    with realtime_priority():
+        try:
+            speaker.resume(*succession.ask(end, succession.TAKE, timeout=None))
+        except OSError:  # there is no upgrade after all
+            return
+        await wait_for_successor(speaker, end)
+        speaker.close()
 
 
 if __name__ == "__main__":

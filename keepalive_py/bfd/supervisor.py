@@ -183,8 +183,12 @@ class Supervisor:
         connection = await process.detach() if self._detached.is_set() else None
         if connection is not None and process.pid is not None:
             Predecessor(process.pid, connection).leave(TITLE)
-        else:
+            self._dismiss_predecessor(cleans_up=False)
+            return
+        process.kill()
+        await process.stop()
+        if self._predecessor is None:
             log.event("The BFD process does not go on during the upgrade: its sessions start again")
-            process.kill()
-            await process.stop()
-        self._dismiss_predecessor(cleans_up=False)
+        else:  # no process of this program has answered, so the predecessor may still run the sessions
+            self._predecessor.leave(TITLE)
+            self._predecessor = None

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import resource
 import signal
 import socket
 from ipaddress import ip_address
@@ -15,6 +16,7 @@ from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.health.verdict import Failed, Passed, Reason
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.system import registry
+from keepalive_py.vrrp.scheduling import DEFAULT_PRIORITY as VRRP_PRIORITY
 
 HERE = ip_address("127.0.7.5")
 THERE = ip_address("127.0.7.6")
@@ -113,3 +115,39 @@ async def test_dropped_packets_are_counted_in_the_main_process(ends):
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
         stranger.bind(("127.0.7.7", 0))
         await until(lambda: stranger.sendto(bytes(24), (str(HERE), 3784)) and ours.supervisor.dropped_packets)
+
+
+@pytest.mark.slow
+async def test_the_sessions_outlast_a_program_whose_process_cannot_start(ends, monkeypatch):
+    ours, theirs = ends
+    old = ours.supervisor.process
+    await ours.supervisor.leave_running()
+    with monkeypatch.context() as broken:
+        broken.setattr(supervisor, "MODULE", "keepalive_py.bfd.missing")
+        ours.supervisor = End(HERE, THERE).supervisor
+        await ours.run()
+        await until(lambda: ours.supervisor.verdict("peer") == INTERRUPTED)
+        await ours.supervisor.leave_running()
+    ours.supervisor = End(HERE, THERE).supervisor
+    await ours.run()
+    assert ours.supervisor.verdict("peer") == UP
+    await until(lambda: is_gone(old.pid))
+    await ours.supervisor.stop()
+    await until(lambda: theirs.verdicts)
+    assert theirs.verdicts == [TOLD]
+
+
+@pytest.mark.slow
+async def test_a_process_that_never_rests_goes_below_vrrp(ends):
+    ours, theirs = ends
+    pid = ours.supervisor.process.pid
+    if os.sched_getparam(pid).sched_priority:  # the host allows real-time priority
+        assert os.sched_getparam(pid).sched_priority > VRRP_PRIORITY
+    limit, _ = resource.prlimit(pid, resource.RLIMIT_RTTIME)
+    assert 0 < limit < 1_000_000  # µs; VRRP's default interval
+    os.kill(pid, signal.SIGXCPU)  # as the kernel does at that limit
+    await until(lambda: resource.prlimit(pid, resource.RLIMIT_RTTIME)[0] != limit)
+    assert os.sched_getparam(pid).sched_priority < VRRP_PRIORITY
+    await ours.supervisor.stop()
+    await until(lambda: theirs.verdicts)
+    assert (ours.verdicts, theirs.verdicts) == ([], [TOLD])
