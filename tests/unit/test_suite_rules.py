@@ -15,7 +15,8 @@ SKIP = "import pytest\ndef test_it(): pytest.skip('lacking: root')"
 
 
 def run(tmp_path, suite, text, **environment):
-    shutil.copy(TESTS / "conftest.py", tmp_path)
+    for name in ("conftest.py", "tiers.py"):  # the suites are the directories beside tiers.py
+        shutil.copy(TESTS / name, tmp_path)
     (tmp_path / suite).mkdir()
     (tmp_path / suite / "test_it.py").write_text(text)
     defaults = {"CI": "", "KEEPALIVE_LEAVE_OUT": "", "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
