@@ -22,10 +22,12 @@ class Configure:
     """Run these instances and no others.
 
     `predecessor` is the inherited descriptor of the socket to a process whose sessions are to be continued.
+    `is_replacement` says that the previous process has ended without telling the neighbors.
     """
 
     instances: Mapping[str, BfdInstance]
     predecessor: int | None = None
+    is_replacement: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -48,6 +48,8 @@ async def _follow_messages(speaker: Speaker, channel: Channel, received: asyncio
                 if message.predecessor is not None:
                     _take_sessions(speaker, message.predecessor)
                 speaker.apply(message.instances)
+                if message.is_replacement:
+                    speaker.extend_grace_periods()
         message = await received.get()
     if isinstance(message, messages.GoOn):
         channel.send(messages.Detached())

@@ -89,6 +89,16 @@ class Speaker:
         self._close_unused_receivers()
         self._open_sockets()
 
+    def extend_grace_periods(self) -> None:
+        """Give the new sessions more time, because their neighbors still have those of a lost process.
+
+        Until its detection time is over, a neighbor may ignore a new session (see `Session.accepts`). Its
+        `min_rx` is not known yet, and is taken to be the same as ours.
+        """
+        for runner in self.runners.values():
+            instance = runner.instance
+            runner.report_down_at += instance.multiplier * max(instance.min_tx, instance.min_rx)
+
     def verdict(self, name: str) -> Verdict | None:
         """Return what was last reported of an instance."""
         runner = self.runners.get(name)

@@ -119,7 +119,7 @@ class Supervisor:
             os.setpriority(os.PRIO_PROCESS, process.pid, NICE)
         self._ticks_left = START_TICKS
         predecessor = None if self._predecessor is None else self._predecessor.end.fileno()
-        process.send(messages.Configure(self._instances, predecessor))
+        process.send(messages.Configure(self._instances, predecessor, is_replacement=process.restarts > 0))
         process.send(messages.Heartbeat())
         if process.restarts:
             self._replacement.report(REPLACED, lasts=REPORT_TIME)

@@ -151,3 +151,15 @@ async def test_a_process_that_never_rests_goes_below_vrrp(ends):
     await ours.supervisor.stop()
     await until(lambda: theirs.verdicts)
     assert (ours.verdicts, theirs.verdicts) == ([], [TOLD])
+
+
+@pytest.mark.slow
+async def test_a_replacement_waits_until_the_neighbor_has_ended_the_old_session(ends):
+    """The neighbor ignores the new process for its detection time, which is longer than three idle_tx."""
+    ours, _ = ends
+    for end in ends:
+        await end.run(idle_tx=0.5, multiplier=10)
+    await asyncio.sleep(1.5)  # the neighbor learns the multiplier from the next packet
+    os.kill(ours.supervisor.process.pid, signal.SIGKILL)
+    await until(lambda: UP in ours.verdicts)
+    assert ours.verdicts == [INTERRUPTED, UP]
