@@ -120,6 +120,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "python_checks/calling.py", "python_checks/forked_runs.py",
         "system/succession.py", "system/tasks.py", "control/http/unix_socket.py", "python_checks/worker.py",
         "system/disk.py", "system/log_handlers.py",
+        "system/subprocesses.py",  # it sets the niceness of its own thread
     }  # fmt: skip
 
 
