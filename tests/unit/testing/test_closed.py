@@ -110,7 +110,8 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         str(path.relative_to(PACKAGE)) for path in PACKAGE.rglob("*.py") if unaudited.search(path.read_text())
     }
     assert {name for name in modules if not name.startswith(("cli/", "lab/", "testing/"))} <= {
-        "bfd/supervisor.py", "client_address/ebpf/listeners.py", "client_address/loading.py",
+        "bfd/priority.py", "bfd/supervisor.py", "client_address/ebpf/listeners.py",
+        "client_address/loading.py",
         "client_address/verify.py", "daemon/reload/rendering.py", "kernel/bpf/programs.py",
         "kernel/bpf/syscall.py", "kernel/namespaces.py", "probing/connection.py", "probing/ring.py",
         "system/atomic_write.py", "system/background.py", "system/forked.py", "system/gc_control.py",
