@@ -9,7 +9,8 @@ during a reload; there the programs run alternately. CPU time and memory (PSS) i
 It runs the keepalived of PATH, or the one that KEEPALIVED names. With 2.2.7 and 10,000 real servers it takes
 minutes, because its reloads do.
 
-Where the kernel has IPVS (in tests/kernel/boot, as root) both use it. Elsewhere keepalive-py keeps its table
+Where the kernel has IPVS (as root in `CLOCK=real tests/kernel/boot`) both use it.
+Elsewhere keepalive-py keeps its table
 in memory, and cc(1) builds bench/ipvs_standin.c, which answers keepalived instead of IPVS. `--real-time`
 gives all processes real-time priority, for a busy machine. Exit status 1: a ratio is above its limit.
 

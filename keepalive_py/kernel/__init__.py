@@ -8,7 +8,7 @@
 | `nft_socket`, `nft_table` | dumps and transactions of nf_tables; reading and keeping a table of ours |
 | `nft_ruleset`, `nft_tracer` | the rules of other programs; the way of packets through them |
 | `host_network`, `listeners` | routes, addresses and neighbours without pyroute2; listening sockets |
-| `links` | links, addresses and neighbours through pyroute2, and notifications of their changes |
+| `links` | links and neighbours through pyroute2; addresses; and notifications of their changes |
 | `address_placement`, `address_ownership`, `address_watch` | addresses of this host |
 | `namespaces` | run a function in another network namespace, or move a thread into one |
 | `modules` | load kernel modules |

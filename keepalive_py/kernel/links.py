@@ -1,4 +1,4 @@
-"""Links, addresses and neighbours of this host, through pyroute2.
+"""Links, addresses and neighbours of this host, mostly through pyroute2.
 
 pyroute2's `IPRoute` runs an event loop of its own for every request, which Python does not allow in a
 thread whose event loop is running. `AsyncIPRoute` would decode on our loop, and block it while a long list is

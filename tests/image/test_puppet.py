@@ -37,7 +37,7 @@ def test_a_pair_from_the_packages(history: str) -> None:
     )
     done = subprocess.run(
         [ROOT / "tests/kernel/boot", sys.executable, HERE / "guest_puppet.py", history, *inputs],
-        env=os.environ | {"LIMIT": "1800", "MEM": "3G"},
+        env=os.environ | {"LIMIT": "1800", "MEM": "3G", "CLOCK": "real"},
         stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=1900, check=False,
     )  # fmt: skip
     for line in done.stdout.splitlines():

@@ -19,6 +19,7 @@ def farm(tmp_path):
 
 
 @pytest.mark.release  # CI has this with nftables
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_bad_dns_costs_no_connection(farm):
     check_failures_of_dns(farm)
 

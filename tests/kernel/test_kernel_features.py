@@ -48,6 +48,7 @@ def add_each_feature(chain, host, head, method, require_service):
 
 @pytest.mark.release  # CI has the present kernel and the last release
 @pytest.mark.parametrize("host", [each for each in HOSTS if each != "dpvs"])
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_a_new_feature_works_or_is_refused_or_is_named(host, tmp_path):
     def require_service():
         with chain.connect() as new:

@@ -4,7 +4,10 @@ import pytest
 from lab.migrations.setups import SETUPS
 from lab.migrations.steps import live
 
-pytestmark = pytest.mark.release  # CI migrates a pair under systemd, and a table in test_takeover.py
+pytestmark = [
+    pytest.mark.release,  # CI migrates a pair under systemd, and a table in test_takeover.py
+    pytest.mark.real_clock,  # its clients must meet the takeover at work
+]
 
 
 @pytest.mark.parametrize("run", ["migrated", "control"])

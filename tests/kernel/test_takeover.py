@@ -138,6 +138,7 @@ def take_over(topology: Topology, *words: str, status: int = 0) -> str:
     return str(output)
 
 
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_there_and_back_under_load(topology: Topology, nodes: tuple[Daemon, Daemon], tmp_path: Path) -> None:
     node, other = nodes
     Server(topology.hosts[0], "0.0.0.0", 7).be("serve")

@@ -198,6 +198,7 @@ def test_segments_that_could_hide_an_option_are_dropped(lab: ToaLab, family: int
     wait_for(lambda: lab.status()["counters"]["refused"] >= refused + 2, "the counter of refused segments")
 
 
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_insertion_survives_restarts_of_the_daemon(lab: ToaLab) -> None:
     """Death of the daemon, and replacement of its program under load."""
     foreign = "filter add dev front ingress pref 60000 protocol ip u32 match ip dport 9 0xffff flowid 1:1"

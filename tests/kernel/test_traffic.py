@@ -232,6 +232,7 @@ def stop_and_start(daemon: Daemon) -> None:
     [(change_and_reload, ()), (crash_and_start, ()), (stop_and_start, ("-I",))],
     ids=["reload", "kill -9 and start", "stop -I and start"],
 )
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_healthy_servers_lose_nothing(
     interruption: Callable[[Daemon], None],
     options: tuple[str, ...],

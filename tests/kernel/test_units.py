@@ -120,6 +120,7 @@ def unit_of_template(tmp_path: Path) -> str:
     return made.text
 
 
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_the_daemon_works_under_the_restrictions_of_its_unit(
     systemd: Systemd, topology: Topology, tmp_path: Path
 ) -> None:

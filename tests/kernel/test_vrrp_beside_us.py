@@ -85,6 +85,7 @@ def until(topology: Topology, there: bool) -> None:
     equal(lambda: has_address(topology), there, within=30, what="the address")
 
 
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_vrrp_and_services_of_one_file(topology: Topology, both: tuple[Daemon, Daemon]) -> None:
     ours, vrrp = both
     ours.start()

@@ -216,6 +216,7 @@ def trying(chain):
 
 
 @pytest.mark.release(suite="kernel")  # CI has this with nftables
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_a_denied_client_never_gets_a_connection(chain):
     (other,) = chain.add_clients(4, [16])
     many = [f"10.{50 + n // 250}.{n % 250}.{'1' if n % 2 else '0/25'}" for n in range(5000)]

@@ -77,6 +77,7 @@ def test_a_segment_beyond_the_window_ends_no_connection(chain):
     assert ended == [], ended
 
 
+@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_firewall_reloads_cost_no_connection_and_move_no_client(chain):
     clients = chain.add_clients(4, range(16, 23))
     chain.run(service(4, 80, PERSISTENT))

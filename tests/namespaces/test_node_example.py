@@ -1,4 +1,4 @@
-"""examples/node as it stands there, with real packets."""
+"""examples/node with real packets. Only its state directory is the test's."""
 
 import contextlib
 import subprocess
