@@ -125,7 +125,8 @@ async def test_the_counters_of_single_services_are_those_of_the_whole_table(plan
 
 
 @pytest.mark.real_clock  # slices of work are bounded by time
-async def test_a_change_passes_a_reading_of_all_counters(plane: IpvsDataplane) -> None:
+async def test_a_change_passes_a_reading_of_all_counters(plane, monkeypatch) -> None:
+    monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
     await plane.apply(additions(large_table(200, 10)))
     reading = asyncio.create_task(plane.counters())
     await asyncio.sleep(0)
@@ -249,7 +250,8 @@ async def test_lost_answers_are_made_up_for(plane: IpvsDataplane) -> None:
 
 
 @pytest.mark.real_clock  # slices of work are bounded by time
-async def test_a_read_that_is_given_up_leaves_the_dataplane_usable(plane: IpvsDataplane) -> None:
+async def test_a_read_that_is_given_up_leaves_the_dataplane_usable(plane, monkeypatch) -> None:
+    monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
     several = [
         AddDestination(KEY, Destination(endpoint(f"10.0.{i // 200}.{i % 200 + 1}"))) for i in range(1000)
     ]
