@@ -201,6 +201,7 @@ def test_segments_that_could_hide_an_option_are_dropped(lab: ToaLab, family: int
 @pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_insertion_survives_restarts_of_the_daemon(lab: ToaLab) -> None:
     """Death of the daemon, and replacement of its program under load."""
+    wait_for(lambda: "Startup complete" in "".join(lab.daemon.lines()), "the first daemon")
     foreign = "filter add dev front ingress pref 60000 protocol ip u32 match ip dport 9 0xffff flowid 1:1"
     lab.node.output(["tc", *foreign.split()])
     answers: list[tuple[str, str]] = []
