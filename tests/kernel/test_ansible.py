@@ -4,7 +4,10 @@ import pytest
 from lab.ansible import STEPS, ManagedNode
 from lab.migrations.site import Site
 
-pytestmark = pytest.mark.release  # takes minutes; the property test of starts plays what such tools do
+pytestmark = [
+    pytest.mark.release,  # takes minutes; the property test of starts plays what such tools do
+    pytest.mark.real_clock,  # systemd finds new unit files by the time of their directory
+]
 
 
 @pytest.mark.parametrize("is_ours", [True, False], ids=["ours", "keepalived"])

@@ -1,6 +1,9 @@
 """The files, commands and outputs of docs/first-service.md."""
 
+import pytest
 from lab.guides import follow
+
+pytestmark = pytest.mark.real_clock  # systemd finds new unit files by the time of their directory
 
 
 def test_each_step_has_its_output(tmp_path):

@@ -13,7 +13,10 @@ from releases.installation import source_of
 from test_traffic import until_served_by, virtual_server
 from test_units import LONG, UNIT, install
 
-pytestmark = pytest.mark.release  # CI has the present kernel and the last release
+pytestmark = [
+    pytest.mark.release,  # CI has the present kernel and the last release
+    pytest.mark.real_clock,  # systemd finds new unit files by the time of their directory
+]
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -7,6 +7,7 @@ import json
 import random
 import re
 
+import pytest
 from lab.systemd import UNITS, Systemd
 
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
@@ -14,6 +15,8 @@ from keepalive_py.lab.namespace import Namespace
 from keepalive_py.sources.template import rendered
 
 PIECES = [*"a #;\"'\\$%{}é", "%h", "$PATH", "${PATH}", "\\n"]
+
+pytestmark = pytest.mark.real_clock  # systemd finds new unit files by the time of their directory
 
 
 def test_text_stays_text(tmp_path):

@@ -25,7 +25,10 @@ from keepalive_py.lab.waiting import eventually
 from keepalive_py.sources.template import rendered
 
 LACKING = lacking("ipvsadm", "ip", "systemctl", "nsenter")
-pytestmark = pytest.mark.skipif(bool(LACKING), reason=LACKING)
+pytestmark = [
+    pytest.mark.skipif(bool(LACKING), reason=LACKING),
+    pytest.mark.real_clock,  # systemd finds new unit files by the time of their directory
+]
 
 SHIPPED = Path(__file__).parents[2] / "templates"
 EXAMPLES = Path(__file__).parents[2] / "examples" / "systemd"
@@ -120,7 +123,6 @@ def unit_of_template(tmp_path: Path) -> str:
     return made.text
 
 
-@pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_the_daemon_works_under_the_restrictions_of_its_unit(
     systemd: Systemd, topology: Topology, tmp_path: Path
 ) -> None:
@@ -284,6 +286,7 @@ def test_the_alias_leaves_a_running_unit_running(systemd_alone: Systemd, boot: i
     systemd.write(
         f"{UNITS}/{UNIT}", "[Unit]\nBefore=keepalived.service\n[Service]\nExecStart=/bin/sleep 600\n"
     )
+    systemd.run("systemctl", "daemon-reload")
     systemd.run("systemctl", "start", UNIT)
     pid = systemd.main_process(UNIT)["Pid"]
 
