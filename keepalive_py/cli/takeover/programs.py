@@ -34,6 +34,7 @@ __all__ = [
 ]
 
 START_TIMEOUT: Final = 120.0  # s
+PAUSE_TIMEOUT: Final = 2.0  # s
 POLL_INTERVAL: Final = 0.05  # s
 SYSTEMD_RUNS: Final = Path("/run/systemd/system")  # sd_booted(3)
 PID_FILES: Final = ("/run", "/run/keepalived")  # the directories that are searched for pid files
@@ -151,8 +152,15 @@ class Running:
             channel.sendmsg([text.encode()], [sender], 0, re.sub("^@", "\0", address))
 
     def stop(self) -> None:
-        """Pause all processes by SIGSTOP. The main process comes first, or it could restart a child."""
-        send(self.processes(), signal.SIGSTOP)
+        """Pause all processes by SIGSTOP. The main process comes first, or it could restart a child.
+
+        A process pauses only when it next runs, or when its system call has ended. Until then, it still
+        counts as the table's manager. One that hangs in the kernel is not awaited: it runs no code either.
+        """
+        pids = self.processes()
+        send(pids, signal.SIGSTOP)
+        with contextlib.suppress(KeepaliveError):
+            wait_until(lambda: all(map(is_paused, pids)), f"the pause of {self.program.name}", PAUSE_TIMEOUT)
 
     def kill(self) -> None:
         """Kill all processes, and wait for their end.
@@ -332,6 +340,15 @@ def handles_signal(pid: int, number: signal.Signals) -> bool:
 def has_ended(pid: int) -> bool:
     """Tell whether a process is gone or a zombie. A zombie has no link `exe` any more."""
     return not os.path.exists(f"/proc/{pid}/exe")
+
+
+def is_paused(pid: int) -> bool:
+    """Tell whether a process is stopped or has ended."""
+    try:
+        after_name = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2]
+    except OSError:
+        return True
+    return after_name.split()[0] in (b"T", b"t", b"Z")
 
 
 def step(text: str) -> None:

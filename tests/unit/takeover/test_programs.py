@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import subprocess
+import threading
 from pathlib import Path
 
 import pytest
@@ -53,6 +54,15 @@ def test_a_pause_and_a_kill_leave_the_scripts_alone(running):
     running.kill()
     assert [programs.has_ended(pid) for pid in (*own, script)] == [True, True, False]
     running.kill()
+
+
+@pytest.mark.slow
+def test_a_pause_waits_until_the_signal_has_its_effect(running, monkeypatch):
+    send = programs.send
+    monkeypatch.setattr(programs, "send", lambda *arguments: threading.Timer(0.1, send, arguments).start())
+    monkeypatch.setattr(programs, "PAUSE_TIMEOUT", PATIENCE)
+    running.stop()
+    assert all(map(is_stopped, running.processes()))
 
 
 @pytest.mark.slow
