@@ -121,7 +121,7 @@ function serverOf(full, server, act, isBrief) {
       h(
         "span",
         { class: "said" },
-        server.counters ? `${count(server.counters.inactive_connections)} ending` : "not in IPVS",
+        server.counters ? `${count(server.counters.inactive_connections)} ending` : "not in table",
       ),
     ),
     ...server.checks.map(checkOf),
