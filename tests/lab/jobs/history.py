@@ -96,6 +96,13 @@ class Promises:
         disables = [each for others in left for each in others if each.action == "disable"]
         return any(is_out or each.target == target for each in disables)
 
+    def fails_a_plain_enable(self, target):
+        """Tell whether the target stays disabled, or out by a drain of its own that has no reason."""
+        left = [self.keeping_out(service, target.address) for service in target.services]
+        is_out = all(any(each.action in ("drain", "disable") for each in others) for others in left)
+        has_plain_drain = any(Promise(target, "", "drain") in others for others in left)
+        return self.stays_disabled(target) or (is_out and has_plain_drain)
+
     def serving(self, service):
         return {address for address in SERVERS if not self.keeping_out(service, address)}
 
@@ -228,7 +235,7 @@ class History:
                 raise Violation(f"the exit status does not tell that the server has {left}")
             if had_drain and any(row["action"] != "drain" and row["reason"] for row in deleted_by(done)):
                 raise Violation("it has ended another override than a drain")
-        if command == "enable" and (not reason and promises.stays_disabled(target)) != (
+        if command == "enable" and (not reason and promises.fails_a_plain_enable(target)) != (
             done.returncode == STILL_DRAINED
         ):
             raise Violation(f"the exit status does not tell that the server has {promises.all}")

@@ -370,12 +370,15 @@ async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask) 
         ("disable S --reason disk; disable S --service 10.0.0.1:80; enable S --service 10.0.0.1:80", 5),
         ("disable S --reason disk; enable S --service 10.0.0.1:80", 5),
         ("disable S:80 --reason disk; disable S; enable S", 5),
+        ("drain S; disable S --reason cut; enable S", 5),
+        ("drain S; disable S --reason cut; enable S --reason cut", 0),
+        ("drain S; disable S; enable S", 0),
         ("disable S --reason disk; disable S --reason job; enable S --reason job", 0),
         ("disable S --reason disk; enable S", 0),
         ("drain S --reason job; disable S --reason cut; enable S", 0),
     ],
 )
-async def test_a_plain_enable_fails_while_another_disable_is_in_force(script, status, rig, ask):
+async def test_a_plain_enable_fails_while_a_disable_or_its_own_drain_is_in_force(script, status, rig, ask):
     *before, last = (line.replace("S", A).split() for line in script.split(";"))
     for words in before:
         assert (await ask(*words))[0] == 0
@@ -383,9 +386,18 @@ async def test_a_plain_enable_fails_while_another_disable_is_in_force(script, st
     commands = [line.split()[1:-2] for line in said.splitlines() if line.startswith("  keepalive-ctl ")]
     assert (result, bool(commands)) == (status, bool(status)), said
     if status:
-        assert "no longer disabled" not in said
+        assert ("no longer disabled" in said) == ("is still drained" in said)
         assert [(await ask(*words))[0] for words in commands] == [0] * len(commands)
         assert (await ask("overrides"))[1] == "no overrides\n"
+
+
+async def test_a_plain_enable_only_names_the_drain_of_somebody_else(ask, monkeypatch):
+    monkeypatch.setenv("SUDO_USER", "deploy")
+    await ask("drain", A)
+    monkeypatch.setenv("SUDO_USER", "operator")
+    await ask("disable", A, "--reason", "disk")
+    status, said = await ask("enable", A)
+    assert (status, f"but this still holds: {A}: drained" in said) == (0, True)
 
 
 @pytest.mark.parametrize("kind", ["größe", "a b&c", "\udcff"])

@@ -255,13 +255,23 @@ def undrain(client: Client, args: argparse.Namespace) -> int:
 
 
 def enable(client: Client, args: argparse.Namespace) -> int:
-    """End an override of a server, preferably a disable. Without a reason, fail if it stays disabled."""
+    """End an override of a server, preferably a disable.
+
+    Without a reason, fail if the server stays disabled, or if the caller's own plain drain keeps it out.
+    """
     try:
         reply = delete_disable(client, {**target_of(args), "reason": args.reason})
     except RequestRejected as error:
         return report_rejection(error, [] if args.reason else still_disabled(error.details), args)
     show_deletion(reply, args)
-    return report_still_out([] if args.reason else still_disabled(reply), args)
+    return report_still_out([] if args.reason else still_disabled(reply) or own_plain_drains(reply), args)
+
+
+def own_plain_drains(reply: Row) -> list[Row]:
+    """Return the target's drains without a reason whose author has also set the override that has ended."""
+    authors = {override["by"] for override in reply["deleted"]}
+    drains = (drain for drain in still_drained(reply) if drain in reply["kept"])
+    return [drain for drain in drains if not drain["reason"] and drain["by"] in authors]
 
 
 def delete_disable(client: Client, query: Row) -> Row:
