@@ -74,7 +74,7 @@ function nodeCard(name, node, cluster, totalRate) {
   const facts = [
     addresses === 1 ? "1 address" : `${count(addresses)} addresses`,
     describeConfiguration(node),
-    `release ${node.version?.replace(/(\.post|\.dev|\+).*/, "+")}`,
+    `release ${node.version?.replace(/\.dev.*/, ".dev").replace(/(\.post|\+).*/, "+")}`,
   ];
   return card(
     name === cluster.node ? `${name} (this node)` : name,
