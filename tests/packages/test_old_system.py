@@ -285,6 +285,7 @@ def test_the_rpm_needs_nothing_that_the_rpm_of_rhel_7_lacks(built):
         needs = subprocess.check_output(["rpm", "-qp", "--requires", package], text=True)
         assert set(re.findall(r"rpmlib\((\w+)", needs)) <= {
             "CompressedFileNames", "FileDigests", "PayloadFilesHavePrefix", "PartialHardlinkSets",
+            "TildeInVersions",  # for ~dev; rpm has it since 4.10, and RHEL 7 has 4.11
         }  # fmt: skip
 
 
