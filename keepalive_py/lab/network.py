@@ -134,30 +134,31 @@ class ClusterNetwork:
 
     def _add_ipv6(self) -> None:
         """Repeat addresses and routes for IPv6, and route the virtual address to all nodes."""
-        self.client.ip(f"addr add fd00::{CLIENT}/128 dev lo")
+        # Without `nodad`, a new address is tentative for a moment even with accept_dad 0, and is no source.
+        self.client.ip(f"addr add fd00::{CLIENT}/128 dev lo nodad")
         to_switches = " ".join(f"nexthop via fd00::10.10.{j}.1" for j in SWITCHES)
         for j, switch in self.switches.items():
-            self.client.ip(f"addr add fd00::10.10.{j}.2/120 dev s{j}")
+            self.client.ip(f"addr add fd00::10.10.{j}.2/120 dev s{j} nodad")
             switch.ip(
-                f"addr add fd00::10.10.{j}.1/120 dev client",
-                f"addr add fd00::10.2.0.{250 + j}/120 dev back",
+                f"addr add fd00::10.10.{j}.1/120 dev client nodad",
+                f"addr add fd00::10.2.0.{250 + j}/120 dev back nodad",
                 f"route add fd00::{CLIENT}/128 via fd00::10.10.{j}.2",
             )
             for i, node in self.nodes.items():
-                switch.ip(f"addr add fd00::10.{j}.{i}.1/120 dev n{i}")
-                node.ip(f"addr add fd00::10.{j}.{i}.2/120 dev up{j}")
+                switch.ip(f"addr add fd00::10.{j}.{i}.1/120 dev n{i} nodad")
+                node.ip(f"addr add fd00::10.{j}.{i}.2/120 dev up{j} nodad")
         self.client.ip(f"route add {VIP6}/128 src fd00::{CLIENT} {to_switches}")
         for i, node in self.nodes.items():
             to_switches = " ".join(f"nexthop via fd00::10.{j}.{i}.1" for j in SWITCHES)
             node.ip(
-                f"addr add {VIP6}/128 dev lo",
-                f"addr add fd00::10.2.0.{i}/120 dev back",
+                f"addr add {VIP6}/128 dev lo nodad",
+                f"addr add fd00::10.2.0.{i}/120 dev back nodad",
                 f"route add fd00::{CLIENT}/128 {to_switches}",
             )
         to_switches = " ".join(f"nexthop via fd00::10.2.0.{250 + j}" for j in SWITCHES)
         for number, server in enumerate(self.real_servers, 101):
             server.ip(
-                f"addr add fd00::10.2.0.{number}/120 dev eth0",
+                f"addr add fd00::10.2.0.{number}/120 dev eth0 nodad",
                 f"route add fd00::10.200.0.0/112 {to_switches}",
             )
         self.route_ipv6(*self.numbers)
