@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -66,6 +67,26 @@ def test_errors_and_output_come_in_one_stream_while_the_command_runs() -> None:
 def test_by_default_waiting_takes_no_time_of_the_host() -> None:
     done = boot("sh", "-c", "sleep 200; cut -d. -f1 /proc/uptime", LIMIT="100")
     assert int(done.stdout) >= 200
+
+
+# The last thread wakes the parent, and has to give way to it while it frees its entries in /proc.
+THREAD_ENDS_LAST = """
+import ctypes, os, threading, time
+def end_last():
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
+    os.stat("/proc/thread-self/stat")
+    time.sleep(0.1)
+    os._exit(0)
+if os.fork() == 0:
+    threading.Thread(target=end_last).start()
+    ctypes.CDLL(None).pthread_exit(None)
+os.wait()
+"""
+
+
+def test_the_end_of_a_process_does_not_stop_the_virtual_clock() -> None:
+    done = boot(sys.executable, "-c", THREAD_ENDS_LAST, LIMIT="100")
+    assert (done.returncode, done.stdout) == (0, ""), "this kernel lacks the pause that build-kernel adds"
 
 
 def test_an_unknown_clock_is_refused() -> None:
