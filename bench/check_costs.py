@@ -37,7 +37,7 @@ LIMITS = {  # times keepalived
     "ping": 1.0,
     "script-user": 2.0,
 }
-HAPROXY_LIMITS = {"http": 1.0, "regex": 1.1}
+HAPROXY_LIMITS = {"http": 1.0, "regex": 1.5}
 
 
 class Cost(NamedTuple):

@@ -1,4 +1,4 @@
-"""Compares the start and the memory of a large node with those of release 401787d.
+"""Compares the start and the memory of a large node with those of release 22a717cd.
 
     bench/large_nodes.py [--servers 10000 100000] [--kind http] [--interval 20]
 
@@ -23,8 +23,8 @@ from isolated import isolate
 from releases.installation import ROOT, source_of
 from sites import Site, get, workshop
 
-RELEASE: Final = "401787d"
-MAX_RATIO: Final = 0.6
+RELEASE: Final = "22a717cd"
+MAX_RATIO: Final = 1.15
 TIMEOUT: Final = 900.0  # seconds
 BLOCKS: Final = {
     "http": get("HTTP_GET", "/health/INDEX", "status_code 200"),

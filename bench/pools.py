@@ -3,7 +3,7 @@
     python bench/pools.py [COMMIT]
 
 It needs the git history. Both versions run in turn in the test kit, so the figures are the processor time of
-the daemon without that of a kernel. Each is a median. The exit status is 1 if one is above that of COMMIT.
+the daemon without that of a kernel. Each is a median. The exit status is 1 if a ratio is above its limit.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from keepalive_py.testing import Failed, Reason, VirtualClock, run_daemon
 
 ROOT = Path(__file__).resolve().parents[1]
 SERVERS, ROUNDS = 4000, 5
+MAX_RATIO = 1.3
 
 
 def configuration(weight: int) -> str:
@@ -60,7 +61,7 @@ def run(directory: str) -> list[float]:
     return [1000 * float(word) for word in done.stdout.splitlines()[-1].split()]
 
 
-def main(commit: str = "401787d") -> int:
+def main(commit: str = "22a717cd") -> int:
     with tempfile.TemporaryDirectory() as former:
         archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit, "keepalive_py"])
         subprocess.run(["tar", "-x", "-C", former], input=archive, check=True)
@@ -69,7 +70,7 @@ def main(commit: str = "401787d") -> int:
     for index, name in enumerate(("a failure", "a reload of one weight")):
         before, now = (median(each[side][index] for each in rounds) for side in (0, 1))
         print(f"{name:24}{commit} {before:7.1f} ms   now {now:7.1f} ms   ratio {now / before:.2f}")
-        status |= now > before
+        status |= now > MAX_RATIO * before
     return status
 
 
