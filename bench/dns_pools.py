@@ -91,7 +91,9 @@ def replace_servers(chosen: argparse.Namespace, program: str, at_a_time: int) ->
             farm.open_port(address)
         names.publish(OLD, PORT)
         if program == "haproxy":
-            start_haproxy(farm, directory, stack, HAPROXY)
+            # dnsmasq keeps its old answers for as long as a TCP connection lasts, and HAProxy keeps one open.
+            text = HAPROXY.replace("tcp@", "") if chosen.name_server == "dnsmasq" else HAPROXY
+            start_haproxy(farm, directory, stack, text)
         else:
             is_srv = chosen.name_server == "consul"
             settings = "global_defs {\nredispatch\n}" if chosen.no_hook else ""
