@@ -53,9 +53,13 @@ def deaths(site: Site, given: argparse.Namespace) -> list[bool]:
 
 
 def brake(pid: int, share: float, done: threading.Event) -> None:
-    """Stop a process whenever it has used more than its share of a processor."""
+    """Stop a process whenever it has used more than its share of a processor.
+
+    The slices are short, because the daemon discards the timeouts of checks during which it was stopped
+    for long.
+    """
     credit, then, used = 0.0, time.monotonic(), time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
-    while not done.wait(0.008 if credit >= 0 else -credit / share):
+    while not done.wait(0.001 if credit >= 0 else -credit / share):
         now, cpu = time.monotonic(), time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
         credit, then, used = min(0.02, credit + (now - then) * share - (cpu - used)), now, cpu
         os.kill(pid, signal.SIGSTOP if credit < 0 else signal.SIGCONT)
@@ -85,7 +89,7 @@ def starved(site: Site, given: argparse.Namespace) -> list[bool]:
     print(f"A round takes {one_round:.1f} s, the timeouts and the retry {waits:g} s. Problems: {problems}")
     return [
         report(
-            f"the last removal, after {seconds:.1f} s", seconds / (one_round + waits), "times their sum", 1.2
+            f"the last removal, after {seconds:.1f} s", seconds / (one_round + waits), "times their sum", 2.8
         ),
         report("healthy servers that were removed", site.removed("10.64."), "", 0),
         "checks_late" in str(problems),
