@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import socket
 import threading
 from collections.abc import Callable, Iterator
@@ -14,6 +15,13 @@ CONNECT_TIMEOUT = 0.9  # s; a repeated SYN could get another server, and make th
 TIMEOUT = 3.0  # s for the answer
 GAP = 0.2  # s between two requests
 MAX_REQUESTS = 300
+_PORTS = itertools.cycle(range(61000, 65536))  # above those that the kernel chooses
+
+
+def unused_port() -> int:
+    """Return a port for a client. One that the kernel chooses may be that of an earlier request, whose
+    entry in conntrack would treat the new request by the rules from before a repair."""
+    return next(_PORTS)
 
 
 def request(
@@ -26,7 +34,7 @@ def request(
     with host.call(socket.socket, family, kind) as client:
         client.settimeout(CONNECT_TIMEOUT)
         try:
-            client.bind((source, 0))
+            client.bind((source, unused_port()))
             client.connect((address, port))
             client.settimeout(TIMEOUT)
             client.send(b"?")

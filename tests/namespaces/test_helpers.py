@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from lab.setups import rule
 from lab.site import TIMEOUT, VIP, Site, service
-from lab.visitors import visiting
+from lab.visitors import unused_port, visiting
 
 from keepalive_py.lab.waiting import equal
 
@@ -131,6 +131,7 @@ def answering_from_new_ports(host, port):
 def fetch(site, port, timeout):
     with contextlib.ExitStack() as stack, contextlib.suppress(TimeoutError):
         client = new_socket(stack, site.client, timeout, socket.SOCK_DGRAM)
+        client.bind(("", unused_port()))
         client.sendto(b"\0\1file\0octet\0", (V, port))
         return client.recvfrom(600)[1][0] == V
     return False
