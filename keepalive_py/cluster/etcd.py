@@ -148,6 +148,10 @@ class EtcdClient:
         reply = await self.gateway.call("kv/txn", {"compare": conditions, "success": operations})
         return bool(reply.get("succeeded"))
 
+    async def check_space(self) -> None:
+        """Raise EtcdFull if etcd takes no writes. It tests that before the condition, which never holds."""
+        await self.replace("space", revision=-1, value="")
+
     async def grant_lease(self, seconds: float) -> str:
         """Return a lease: its keys are deleted unless it is renewed within this time."""
         return str((await self.gateway.call("lease/grant", {"TTL": max(1, round(seconds))}))["ID"])

@@ -22,7 +22,7 @@ from keepalive_py.printable import printable
 from keepalive_py.system import log
 from keepalive_py.system.stored import Format, Json
 
-__all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage"]
+__all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage", "lock_unknown"]
 
 MAINTENANCE: Final = "maintenance"  # the key
 VALUE: Final = Format(MAINTENANCE, 1)
@@ -127,10 +127,7 @@ class MaintenanceLock:
                 await mutation_log.change(MAINTENANCE, choose)
             except EtcdError as error:
                 if not force:
-                    raise unavailable(
-                        f"cannot ask etcd whether another node is out of service: {error}",
-                        "use --force if no other node is out of service",
-                    ) from None
+                    raise lock_unknown(error) from None
             self._requested_outage = outage
         self.changed.set()
 
@@ -190,6 +187,13 @@ class MaintenanceLock:
         if drain is None:
             return _active(self._requested_outage)
         return Outage(self._node, DRAINED, drain.by, drain.reason, drain.created_at, drain.expires_at)
+
+
+def lock_unknown(error: EtcdError) -> ApiError:
+    return unavailable(
+        f"cannot ask etcd whether another node is out of service: {error}",
+        "use --force if no other node is out of service",
+    )
 
 
 def _active(outage: Outage | None) -> Outage | None:

@@ -35,7 +35,7 @@ from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
 from keepalive_py.cluster.keys import SINGLE_KEY
 from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
-from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
+from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage, lock_unknown
 from keepalive_py.cluster.mutation_log import MutationLog
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
 from keepalive_py.cluster.overrides import OVERRIDES, ClusterOverrides, OverrideTable
@@ -326,6 +326,22 @@ class Membership:
         serve one of these addresses.
         """
         self._lock.check_free(self._lock.outage)
+        self._check_peers(addresses, self._nodes.by_name)
+
+    async def confirm_departure(self, addresses: Iterable[HeldAddress]) -> None:
+        """Like `check_departure`, but ask etcd: this node can lag behind a command on another one."""
+        try:
+            lock = await self._mutation_log.read(MAINTENANCE)
+            snapshot = await self._client.read(NODES)
+            await self._client.check_space()  # a full etcd would not have taken another node's lock
+        except EtcdError as error:
+            raise lock_unknown(error) from None
+        self._lock.check_free(self._lock.read(lock))
+        values = {key.removeprefix(NODES): item.value for key, item in snapshot.items.items()}
+        nodes = {name: self._nodes.keys.read(name, value) or {} for name, value in values.items()}
+        self._check_peers(addresses, nodes)
+
+    def _check_peers(self, addresses: Iterable[HeldAddress], nodes: Mapping[str, Mapping[str, Any]]) -> None:
         peers = [
             Peer(
                 name,
@@ -333,7 +349,7 @@ class Membership:
                 standby=frozenset(node.get("standby", ())),  # can take them over, or is their last resort
                 unconfirmed=frozenset(node.get("unconfirmed", ())),  # its routing daemon shows no route
             )
-            for name, node in self._nodes.by_name.items()
+            for name, node in nodes.items()
             if name != self.node
         ]
         blocker = departure_blocker(addresses, peers, self.block.min_announcing_nodes)

@@ -304,6 +304,14 @@ class MutationLog:
             lease = await self._client.grant_lease(expires_at - time.time() + LEASE_SLACK)
         return [Write(name, mutation.value, lease), _record_write(name, mutation)]
 
+    async def _get_key_and_record(self, name: str) -> dict[str, Item]:
+        return {key: await self._client.get(key) for key in (RECORDS + name, name)}
+
+    async def read(self, name: str) -> Item:
+        """Ask etcd for the value that applies to a key. It can be newer than that of `item`."""
+        present = self._decide(name, await self._get_key_and_record(name)).mutation
+        return Item(present.value, 0) if present else ABSENT
+
     async def change(self, name: str, choose: Callable[[str | None], Change | None]) -> bool:
         """Replace the value of a key by compare-and-swap, and apply the new value on this node.
 
@@ -327,7 +335,7 @@ class MutationLog:
         failure = EtcdError(f"{name} changes all the time: try again")
         for _ in range(MAX_ATTEMPTS):
             try:
-                items = {key: await self._client.get(key) for key in (RECORDS + name, name)}
+                items = await self._get_key_and_record(name)
             except EtcdError as error:
                 if attempted is None:
                     raise

@@ -46,6 +46,9 @@ class Backend(Protocol):
     def cluster(self) -> Json:
         """Return the nodes of the cluster; {} if this node belongs to none."""
 
+    async def departure_blocker(self) -> str:
+        """Ask etcd, and return why the cluster cannot do without this node now, or ""."""
+
     def cluster_versions(self) -> ClusterVersions:
         """Return the versions of the configuration file that the nodes share. Raises ApiError without a
         cluster."""

@@ -203,6 +203,14 @@ class ControlBackend:
         status = dict(self._components.status()[ClusterComponent.name])
         return {**status, "stop_obstacle": self._stop_blocker(self._components.problems())} if status else {}
 
+    async def departure_blocker(self) -> str:
+        try:
+            if self._membership is not None:
+                await self._membership.confirm_departure(self._components.get(Node).addresses())
+        except ApiError as error:
+            return error.message
+        return ""
+
     def cluster_versions(self) -> ClusterVersions:
         if self._membership is None:
             raise unavailable("this node belongs to no cluster: there is no `cluster` block")
@@ -370,7 +378,9 @@ class ControlBackend:
         """Take the cluster's maintenance lock and drain this node. Release the lock if the drain is
         refused."""
         if not request["force"]:
-            self._require_safe_to_leave(membership)
+            addresses = list(self._components.get(Node).addresses())
+            membership.check_departure(addresses)  # so that a waiting drain outlasts a short loss of etcd
+            await membership.confirm_departure(addresses)
         reason = request["reason"]
         seconds = request["seconds"]
         await membership.begin_outage(DRAINED, by, reason, seconds, force=request["force"])
@@ -400,17 +410,13 @@ class ControlBackend:
         """
         return {"peers_not_reached": [] if self._membership else shared_by(self._context.config)}
 
-    def _require_safe_to_leave(self, membership: Membership) -> None:
-        """Raise ApiError if another node is out of service, or too few others can serve our addresses."""
-        membership.check_departure(self._components.get(Node).addresses())
-
     def _stop_blocker(self, problems: Iterable[Problem]) -> str:
         """Return why this node should not stop now, or ""."""
         etcd_failure = ""
         membership = self._membership
         if membership is not None:
             try:
-                self._require_safe_to_leave(membership)
+                membership.check_departure(self._components.get(Node).addresses())
             except ApiError as error:
                 return error.message
             if membership.etcd_error:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import signal
+import threading
 from unittest.mock import AsyncMock
 
 import pytest
@@ -13,6 +15,7 @@ from lab.etcd import Etcd
 from until import until
 
 from keepalive_py.system import upgrade
+from keepalive_py.system.state_directory import StateDirectory
 
 ANNOUNCER = "bgp_announcer { }\n"
 
@@ -36,6 +39,69 @@ async def test_the_second_drain_is_refused_with_the_name_of_the_first(
     assert await first.ctl("drain", "--node") == 1
     assert "cannot ask etcd" in capsys.readouterr().err
     assert await first.ctl("drain", "--node", "--force") == 0
+
+
+async def test_a_node_that_lags_behind_etcd_may_not_stop_beside_a_drained_one(nodes, capsys, monkeypatch):
+    first, second = [await nodes.start(name, SERVERS + ANNOUNCER) for name in ("lvs1", "lvs2")]
+    assert await second.ctl("cluster", "may-stop") == 0
+    disk_is_back = threading.Event()
+    save = StateDirectory.save
+
+    def stalled_save(state, *arguments):
+        if state is second.membership._mutation_log._state:
+            disk_is_back.wait(60)
+        return save(state, *arguments)
+
+    monkeypatch.setattr(StateDirectory, "save", stalled_save)
+    try:
+        assert await first.ctl("drain", "--node") == 0
+        assert await second.ctl("cluster", "may-stop") == 1
+        assert "lvs1 is drained by" in capsys.readouterr().err
+        assert second.membership.status()["maintenance"] is None
+    finally:
+        disk_is_back.set()
+
+
+async def test_a_node_may_not_stop_from_the_moment_that_etcd_hangs(nodes, etcd, capsys):
+    node = await nodes.start("lvs1", SERVERS + ANNOUNCER)
+    assert await node.ctl("cluster", "may-stop") == 0
+    os.kill(etcd.pid(0), signal.SIGSTOP)
+    try:
+        assert await node.ctl("cluster", "may-stop") == 1
+    finally:
+        os.kill(etcd.pid(0), signal.SIGCONT)
+    assert "should not stop now: cannot ask etcd" in capsys.readouterr().err
+
+
+async def test_a_node_may_not_stop_while_etcd_is_full(nodes, etcd, capsys):
+    node = await nodes.start("lvs1", SERVERS + ANNOUNCER)
+    gateway = node.membership._gateway
+    (member,) = (await gateway.call("cluster/member/list", {}))["members"]
+    alarm = {"memberID": member["ID"], "alarm": "NOSPACE"}
+    await gateway.call("maintenance/alarm", {"action": "ACTIVATE", **alarm})
+    assert await node.ctl("cluster", "may-stop") == 1
+    assert "database space exceeded" in capsys.readouterr().err
+    await gateway.call("maintenance/alarm", {"action": "DEACTIVATE", **alarm})
+    assert await node.ctl("cluster", "may-stop") == 0
+    assert etcd.control("get", "/keepalive_py/web/space").stdout == ""
+
+
+async def test_a_node_that_lags_behind_etcd_keeps_an_address_that_the_other_has_drained(
+    nodes, capsys, monkeypatch
+):
+    config = SERVERS + "bgp_announcer {\n    prefix 192.0.2.0/24\n    announce_after 0\n    drain_time 0\n}\n"
+    first, second = [await nodes.start(name, config) for name in ("lvs1", "lvs2")]
+
+    def addresses_of_first(viewer):
+        return viewer.membership.status()["nodes"].get("lvs1", {}).get("addresses")
+
+    await until(lambda: addresses_of_first(first) == addresses_of_first(second) == ["192.0.2.10"])
+    monkeypatch.setattr(second.membership._follower, "_apply", AsyncMock())
+    assert await first.ctl("drain", "--vip", "192.0.2.10") == 0
+    await until(lambda: addresses_of_first(first) == [])
+    for command in ("cluster may-stop", "drain --node --lock-timeout 0"):
+        assert await second.ctl(*command.split()) == 1
+        assert "192.0.2.10 is announced by no other node" in capsys.readouterr().err
 
 
 async def test_the_second_drain_waits_for_the_end_of_the_first(

@@ -15,6 +15,7 @@ from releases.installation import Installation
 from until import until
 
 from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
+from keepalive_py.cli.ctl import main
 from keepalive_py.cluster.registrations import SERVER
 from keepalive_py.lab.waiting import equal
 
@@ -84,10 +85,13 @@ async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
         etcd.control("put", f"{PREFIX}servers/web/10.0.0.9:80", SERVER.encode({"weight": 4}))
         await until((tmp_path / "state/registered/web.conf").exists)
         assert "weight 4" in (tmp_path / "state/registered/web.conf").read_text()
+        may_stop = partial(main, ["cluster", "may-stop", "--control", old.path])
+        assert await asyncio.to_thread(may_stop) == 0
         await node.membership.begin_outage("drained", "root", "", 0, force=False)
         await asyncio.to_thread(
             wait, lambda: (old.get("/v1/cluster")["maintenance"] or {}).get("node"), "new"
         )
+        assert await asyncio.to_thread(may_stop) == 1
         await node.membership.end_outage()
         await asyncio.to_thread(wait, lambda: old.get("/v1/cluster")["maintenance"], None)
         process.terminate()
@@ -180,6 +184,7 @@ async def test_an_unreadable_value_is_kept_and_reported(value, nodes, etcd, tmp_
         wait(reported, {PREFIX + name for name in names})
         assert weights(client) == [0, 1]
         assert "maintenance lock" in client.get("/v1/cluster")["stop_obstacle"]
+        assert "maintenance lock" in client.get("/v1/cluster/departure")["stop_obstacle"]
         with pytest.raises(RequestRejected, match="the newest version is"):
             client.post("/v1/cluster/versions")
         for name in names:

@@ -80,7 +80,7 @@ class Resource:
       `shapes`).
     - `query` and `body` declare the fields of the request. If `body` is None, the request has no body.
     - `errors` are the HTTP statuses that the handler can raise, for the OpenAPI document.
-    - `instant`: the handler takes at most two milliseconds for any number of servers.
+    - `instant`: the handler computes for at most two milliseconds, for any number of servers.
     - `fresh`: an operator gets no response that was computed before the request.
 
     Unless the resource is `instant`, responses to GET are shared between callers and rate-limited for readers

@@ -48,6 +48,10 @@ async def status(call: Call) -> Response:
     return call.host.cluster()
 
 
+async def departure(call: Call) -> Response:
+    return {"stop_obstacle": await call.host.departure_blocker()}
+
+
 async def versions(call: Call) -> Response:
     if not call.host.cluster():  # the daemon's cluster status is {} without a `cluster` block
         return []
@@ -101,6 +105,18 @@ CLUSTER: Final = (
         role=Role.READER,
         scope=Scope.NODE,
         handler=status,
+        fresh=True,
+    ),
+    Resource(
+        method="GET",
+        path="/v1/cluster/departure",
+        summary="Ask etcd whether the cluster can do without this node. `/v1/cluster` can lag behind etcd.",
+        answer="`stop_obstacle` is empty, unless another node is out of service, too few others serve an "
+        "address, or etcd is full or does not answer.",
+        role=Role.READER,
+        scope=Scope.NODE,
+        handler=departure,
+        instant=True,  # it only waits for etcd, which must not delay the shared responses
     ),
     Resource(
         method="DELETE",

@@ -17,9 +17,10 @@ import argparse
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
+from http import HTTPStatus
 from typing import Any
 
-from keepalive_py.cli.client import Client, asking, control_argument
+from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.terminal import MESSAGE_WIDTH, Cell, Colorizer, format_duration, table, wrap_message
 from keepalive_py.problem import Problem
@@ -229,13 +230,25 @@ def version_notes(reply: Row) -> Iterator[str]:
     yield "; ".join((f"version {newest['number']} of the shared file {state}", *others))
 
 
+def departure_blocker(client: Client) -> str:
+    """Have the daemon ask etcd. It can lag behind a drain that has just succeeded on another node."""
+    try:
+        return str(client.get("/v1/cluster/departure")["stop_obstacle"])
+    except RequestRejected as error:
+        if error.status != HTTPStatus.NOT_FOUND:
+            raise
+        return ""  # a daemon of an earlier release tells only what it has seen
+
+
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
     # `stop_obstacle` is the reason not to stop, "" if the node may stop, and None if the reply lacks it.
     # Without a cluster, only the status has it. An older daemon has it in neither, and then only the state of
     # session replication can be tested.
     blocker = client.get("/v1/cluster").get("stop_obstacle")
-    if blocker is None:
+    if blocker == "":
+        blocker = departure_blocker(client)
+    elif blocker is None:
         status = client.get("/v1/status")
         blocker = status.get("stop_obstacle")
         replication = status.get("session_replication")
