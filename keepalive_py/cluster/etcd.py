@@ -20,7 +20,7 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.text import decode_text, encode_text
 
-__all__ = ["ABSENT", "EtcdClient", "EtcdError", "EtcdFull", "Item", "Snapshot", "Write"]
+__all__ = ["ABSENT", "EtcdClient", "EtcdError", "EtcdFull", "Item", "Snapshot", "Unchanged", "Write"]
 
 # Keys in one response. It takes about 2 ms to parse; etcd looks at all keys of the range for each one.
 PAGE_SIZE: Final = 2000
@@ -50,6 +50,14 @@ class Write:
 
 
 @dataclass(frozen=True, slots=True)
+class Unchanged:
+    """A condition of a transaction: no key that begins with `name` was written after the revision `since`."""
+
+    name: str
+    since: int
+
+
+@dataclass(frozen=True, slots=True)
 class Snapshot:
     """All keys at one revision. etcd gets another `cluster_id` when it is set up anew."""
 
@@ -68,8 +76,11 @@ class EtcdClient:
         self.gateway = gateway
         self.prefix = prefix
 
-    async def read(self, name: str = "") -> Snapshot:
-        """Read all keys that begin with `name`, in pages of the same revision."""
+    async def read(self, name: str = "", *, since: int = 0) -> Snapshot:
+        """Read all keys that begin with `name`, in pages of the same revision.
+
+        With `since`, only those that were written after that revision.
+        """
         start = self.prefix + name
         end = _end_of(start)
         items: dict[str, Item] = {}
@@ -77,6 +88,8 @@ class EtcdClient:
         time_slice = TimeSlice()
         while True:
             request = {"key": _encode(start), "range_end": end, "limit": PAGE_SIZE, "revision": revision}
+            if since:
+                request["min_mod_revision"] = since + 1
             reply = await self.gateway.call("kv/range", request)
             revision = revision or int(reply["header"]["revision"])
             pairs = reply.get("kvs", ())
@@ -128,7 +141,9 @@ class EtcdClient:
         """Compare-and-swap one key: `commit` with a single condition and write. `value` None deletes."""
         return await self.commit({name: revision}, [Write(name, value, lease)])
 
-    async def commit(self, revisions: Mapping[str, int], writes: Iterable[Write]) -> bool:
+    async def commit(
+        self, revisions: Mapping[str, int], writes: Iterable[Write], unchanged: Unchanged | None = None
+    ) -> bool:
         """Do all writes in one transaction if no key in `revisions` has changed, and return whether it did.
 
         `revisions` has the expected revision of each key's last change; 0 means that the key must not exist.
@@ -139,6 +154,11 @@ class EtcdClient:
             {"key": self._key(name), "target": "MOD", "mod_revision": revision}
             for name, revision in revisions.items()
         ]
+        if unchanged is not None:
+            keys = {"key": self._key(unchanged.name), "range_end": _end_of(self.prefix + unchanged.name)}
+            conditions.append(
+                {**keys, "target": "MOD", "result": "LESS", "mod_revision": unchanged.since + 1}
+            )
         operations: list[Json] = []
         for write in writes:
             if write.value is None:

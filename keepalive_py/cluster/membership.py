@@ -38,7 +38,7 @@ from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage, lock_unknown
 from keepalive_py.cluster.mutation_log import MutationLog
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
-from keepalive_py.cluster.overrides import OVERRIDES, ClusterOverrides, OverrideTable
+from keepalive_py.cluster.overrides import OVERRIDES, ClusterOverrides, Guard, OverrideTable
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.presence import NODES, Presence
 from keepalive_py.cluster.registrations import SERVERS, HealthOf, Registrations
@@ -293,9 +293,15 @@ class Membership:
 
     # ------------------------------------------------------------ requests
 
-    async def put_overrides(self, overrides: Iterable[Override]) -> None:
-        """Apply overrides on all nodes. Returns when this one has applied them."""
-        await _with_api_errors(self._overrides.put(self._mutation_log, overrides), LOCAL_HINT)
+    async def put_overrides(self, overrides: Iterable[Override], guard: Guard | None = None) -> None:
+        """Apply overrides on all nodes, unless `guard` raises. Returns when this one has applied them."""
+        if guard is None:
+            writing = self._overrides.put(self._mutation_log, overrides)
+        else:
+            writing = self._overrides.put_guarded(
+                self._mutation_log, self._client, self._position, overrides, guard
+            )
+        await _with_api_errors(writing, LOCAL_HINT)
 
     async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
         await _with_api_errors(self._overrides.delete(self._mutation_log, keys, by, reason), LOCAL_HINT)

@@ -37,11 +37,20 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.decisions.mutations import Action, Decision, Mutation, Stored, decide, successor
-from keepalive_py.cluster.etcd import ABSENT, NO_LEASE, EtcdClient, EtcdError, EtcdFull, Item, Write
+from keepalive_py.cluster.etcd import (
+    ABSENT,
+    NO_LEASE,
+    EtcdClient,
+    EtcdError,
+    EtcdFull,
+    Item,
+    Unchanged,
+    Write,
+)
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.position import REPAIR_KEY
 from keepalive_py.cluster.write_failures import WriteFailures
@@ -64,7 +73,11 @@ COVERED: Final = "covered"
 LEASE_SLACK: Final = 60.0
 NEVER_WRITTEN: Final = Mutation(time=0.0, step=0, value=None)  # such a key counts as deleted
 MAX_ATTEMPTS: Final = 5
+MAX_CONFLICT_TIME: Final = 10.0  # seconds of further attempts, while others write first
 COLLECT_INTERVAL: Final = 3600.0  # seconds
+
+# Raises an error to refuse a change, or returns the keys on which its consent depends.
+Precondition = Callable[[], Awaitable[Unchanged]]
 
 
 class Part(Protocol):
@@ -312,20 +325,25 @@ class MutationLog:
         present = self._decide(name, await self._get_key_and_record(name)).mutation
         return Item(present.value, 0) if present else ABSENT
 
-    async def change(self, name: str, choose: Callable[[str | None], Change | None]) -> bool:
+    async def change(
+        self,
+        name: str,
+        choose: Callable[[str | None], Change | None],
+        precondition: Precondition | None = None,
+    ) -> bool:
         """Replace the value of a key by compare-and-swap, and apply the new value on this node.
 
         The callback `choose` gets the present value and returns the change. If it returns None, nothing is
-        written, and the result is False. It is called again for each retry.
+        written, and the result is False. It is called again for each retry, and so is `precondition`.
         """
-        written = await self._compare_and_swap(name, choose)
+        written = await self._compare_and_swap(name, choose, precondition)
         if written is None:
             return False
         await self._apply_newest([name], just_written=written)
         return True
 
     async def _compare_and_swap(
-        self, name: str, choose: Callable[[str | None], Change | None]
+        self, name: str, choose: Callable[[str | None], Change | None], precondition: Precondition | None
     ) -> Mutation | None:
         """Write the change that `choose` returns, with retries. Return its mutation, or None for no change.
 
@@ -333,7 +351,10 @@ class MutationLog:
         """
         attempted: Mutation | None = None
         failure = EtcdError(f"{name} changes all the time: try again")
-        for _ in range(MAX_ATTEMPTS):
+        loop = asyncio.get_running_loop()
+        conflicts_end_at = loop.time() + MAX_CONFLICT_TIME
+        attempts_left = MAX_ATTEMPTS
+        while attempts_left:
             try:
                 items = await self._get_key_and_record(name)
             except EtcdError as error:
@@ -349,8 +370,11 @@ class MutationLog:
             attempted = successor(present, change.value, change.at, round(time.time(), 3), change.by)
             try:
                 writes = [*await self._key_and_record_writes(name, attempted), *change.also]
-                if await self._client.commit(_revisions(name, items), writes):
+                unchanged = await precondition() if precondition else None
+                if await self._client.commit(_revisions(name, items), writes, unchanged):
                     return attempted
+                if loop.time() < conflicts_end_at:
+                    continue
             except EtcdFull:
                 if attempted.value is not None:
                     raise
@@ -359,6 +383,7 @@ class MutationLog:
                 return attempted
             except EtcdError as error:
                 failure = error
+            attempts_left -= 1
         raise failure
 
 

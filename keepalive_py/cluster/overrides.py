@@ -20,14 +20,15 @@ import asyncio
 import contextlib
 import re
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
-from keepalive_py.cluster.etcd import EtcdError, Item
+from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item, Unchanged
 from keepalive_py.cluster.keys import Keys, find_mistakes
 from keepalive_py.cluster.mutation_log import COVERED, DELETED_BY, Change, MutationLog
+from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.resources.overrides import ACTION, KEEP_OTHERS, REASON, WEIGHT
@@ -38,12 +39,13 @@ from keepalive_py.printable import printable
 from keepalive_py.sessions.model import parse_end
 from keepalive_py.system.stored import Format, Json, Unreadable, typed
 
-__all__ = ["OVERRIDES", "ClusterOverrides", "OverrideTable"]
+__all__ = ["OVERRIDES", "ClusterOverrides", "Guard", "OverrideTable"]
 
 OVERRIDES: Final = "overrides/"  # prefix of the keys
 VALUE: Final = Format(OVERRIDES, 1)
 DELETED_LAST_BY: Final = "deleted_last_by"
 UNKNOWN_AUTHOR: Final = "the cluster"
+MAX_QUEUE_TIME: Final = 15.0  # seconds that a guarded request waits for the others of this node
 FIELDS: Final = (
     ACTION, WEIGHT, REASON, KEEP_OTHERS,
     Field(name="by", doc="The author."),
@@ -59,6 +61,9 @@ SERVICE: Final = re.compile(
     r"|\[(?![\d.]+\]|.*:.*\]).+\]:\d+"  # [GROUP]:INDEX, where the name does not look like an address
     r"|FWM \d+"
 )
+
+# Gets the overrides that are in force, and raises an error to refuse a request.
+Guard = Callable[[Overrides], None]
 
 
 class OverrideTable(Protocol):
@@ -90,6 +95,7 @@ class ClusterOverrides:
         # rewrite the key.
         self._rewrite_at: dict[str, float] = {}
         self._changed = asyncio.Event()
+        self._guarded_writing = asyncio.Lock()  # spares the requests of this node conflicts with each other
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         """Apply changed keys to this node's overrides. An unreadable key leaves its overrides as they are."""
@@ -166,6 +172,38 @@ class ClusterOverrides:
         """Raises EtcdError."""
         for override in overrides:
             await mutation_log.change(OVERRIDES + name_of(override.key), partial(_add_override, override))
+
+    async def put_guarded(
+        self,
+        mutation_log: MutationLog,
+        client: EtcdClient,
+        position: Position,
+        overrides: Iterable[Override],
+        guard: Guard,
+    ) -> None:
+        """Like `put`, but only while `guard` accepts all overrides that etcd has at the moment of the write.
+
+        So of two requests that each leave only the other's server, one is refused.
+        """
+
+        async def ask_guard() -> Unchanged:
+            recent = await client.read(OVERRIDES, since=position.revision)  # the table may lack these
+            values = (
+                _parse_or_empty(key.removeprefix(OVERRIDES), item.value) for key, item in recent.items.items()
+            )
+            guard(self._table.overrides.after(override for value in values for override in value.active()))
+            return Unchanged(OVERRIDES, recent.revision)
+
+        try:
+            await asyncio.wait_for(self._guarded_writing.acquire(), MAX_QUEUE_TIME)
+        except TimeoutError:
+            raise EtcdError("earlier overrides are still being written: try again") from None
+        try:
+            for override in overrides:
+                name = OVERRIDES + name_of(override.key)
+                await mutation_log.change(name, partial(_add_override, override), ask_guard)
+        finally:
+            self._guarded_writing.release()
 
     async def delete(self, mutation_log: MutationLog, keys: Iterable[Key], by: str, reason: str) -> None:
         """End the overrides with this reason. Raises EtcdError."""

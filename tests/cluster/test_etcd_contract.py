@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 from lab.etcd_model import URLS, EtcdModel, Link, ModelGateway
 
-from keepalive_py.cluster.etcd import ABSENT, EtcdClient, EtcdError, EtcdFull, Write
+from keepalive_py.cluster.etcd import ABSENT, EtcdClient, EtcdError, EtcdFull, Unchanged, Write
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.config.blocks.cluster import Cluster
 
@@ -94,6 +94,25 @@ async def test_transactions_and_watches(store):
     await store.compact(first + 1)
     with pytest.raises(EtcdError, match="compacted"):
         await changes_until(client, first, "b")
+
+
+async def test_keys_that_were_written_since_a_revision(store):
+    client = store.client
+    assert await client.commit({}, [Write("other", "")], Unchanged("some/", 0))
+    first, second = [await client.put(name, "") for name in ("some/b", "some/a")]
+    assert list((await client.read("some/", since=first)).items) == ["some/a"]
+    assert not await client.commit({}, [Write("other", "")], Unchanged("some/", first))
+    await client.put("other", "")
+    assert await client.commit({}, [Write("other", "")], Unchanged("some/", second))
+
+
+async def test_the_check_for_space_writes_nothing(store):
+    before = await store.client.read()
+    await store.client.check_space()
+    assert await store.client.read() == before
+    await store.fill()
+    with pytest.raises(EtcdFull):
+        await store.client.check_space()
 
 
 async def test_leases(store):

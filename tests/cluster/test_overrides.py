@@ -5,13 +5,18 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from collections import Counter
 from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
 from pathlib import Path
 
 import pytest
 from lab.cluster_nodes import SERVERS, Node, Nodes
 from lab.etcd import Etcd
 from until import until
+
+from keepalive_py.cli.client import Client, RequestRejected
 
 A, B = "10.0.0.1:80", "10.0.0.2:80"
 
@@ -174,3 +179,41 @@ async def test_a_covered_override_has_no_lease_that_could_end_it(cluster: list[N
     assert await cluster[1].ctl("drain", "10.0.0.1", "--reason", "deployment", "--for", "1h") == 0
     stored = etcd.control("get", "/keepalive_py/web/overrides/10.0.0.1", "--write-out", "fields").stdout
     assert '"Lease" : 0\n' in stored
+
+
+@pytest.mark.parametrize("asked", [(0, 0), (0, 1)], ids=["one node", "two nodes"])
+async def test_of_two_drains_at_once_one_leaves_the_last_server(cluster, asked, capsys):
+    statuses = await asyncio.gather(
+        *(cluster[i].ctl("drain", rs) for i, rs in zip(asked, (A, B), strict=True))
+    )
+    assert sorted(statuses) == [0, 1]
+    assert "no server would be left" in capsys.readouterr().err
+    await wait_tables(cluster, dict(zip((A, B), statuses, strict=True)))
+
+
+async def test_a_node_that_lags_behind_etcd_keeps_the_last_server(cluster, monkeypatch, capsys):
+    first, second, _ = cluster
+    monkeypatch.setattr(second.membership._follower, "_apply", lambda *_, **__: asyncio.Event().wait())
+    assert await first.ctl("drain", A) == 0
+    assert await second.ctl("disable", B) == 1
+    assert "no server would be left" in capsys.readouterr().err
+    assert await second.ctl("disable", B, "--force") == 0
+    await wait_tables([first], {A: 0})
+
+
+async def test_of_many_drains_at_once_only_the_last_is_refused(nodes):
+    servers = [f"10.0.0.{number}" for number in range(1, 61)]
+    more = "".join(f"real_server {server} 80 {{ weight 1 }}\n" for server in servers[2:])
+    cluster = [await nodes.start(f"lvs{n}", SERVERS.removesuffix("}\n") + more + "}\n") for n in range(3)]
+    clients = cycle(Client(str(node.directory / "control.sock")) for node in cluster)
+
+    def drain(client, server):
+        try:
+            client.post("/v1/overrides", action="drain", server=server)
+        except RequestRejected as error:
+            return error.code
+        return "drained"
+
+    with ThreadPoolExecutor(len(servers)) as pool:
+        results = await asyncio.to_thread(lambda: list(pool.map(drain, clients, servers)))
+    assert Counter(results) == {"drained": len(servers) - 1, "would-empty": 1}

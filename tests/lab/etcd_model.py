@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import operator
 import random
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, NamedTuple
@@ -90,11 +91,15 @@ class EtcdModel:
     def _kv_range(self, body: Json) -> Json:
         if 0 < body.get("revision", 0) != self.revision:
             raise NotImplementedError("pages of an earlier revision")
+        least = body.get("min_mod_revision", 0)
+        return {"kvs": [pair for pair in self._pairs_of(body) if int(pair["mod_revision"]) >= least]}
+
+    def _pairs_of(self, body: Json) -> list[Json]:
         start = base64.b64decode(body["key"])
         if "range_end" not in body:
-            return {"kvs": [self.pairs[start]]} if start in self.pairs else {}
+            return [self.pairs[start]] if start in self.pairs else []
         end = base64.b64decode(body["range_end"])
-        return {"kvs": [self.pairs[key] for key in sorted(self.pairs) if start <= key < end]}
+        return [self.pairs[key] for key in sorted(self.pairs) if start <= key < end]
 
     def _kv_put(self, body: Json) -> Json:
         return self._kv_txn({"success": [{"request_put": body}]})
@@ -108,8 +113,9 @@ class EtcdModel:
         if puts:
             self._need_space()
         for condition in body.get("compare", ()):
-            pair = self.pairs.get(base64.b64decode(condition["key"]), {})
-            if int(pair.get("mod_revision", 0)) != condition["mod_revision"]:
+            newest = max((int(pair["mod_revision"]) for pair in self._pairs_of(condition)), default=0)
+            holds = operator.lt if condition.get("result") == "LESS" else operator.eq
+            if not holds(newest, condition["mod_revision"]):
                 return {}
         if any(put["lease"] != "0" and put["lease"] not in self._leases for put in puts):
             raise Refused("requested lease not found")

@@ -23,6 +23,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from keepalive_py import shapes
@@ -100,12 +101,15 @@ class OverrideRequests:
             self._refuse_locked(present, by)
         prevailing = self._find_prevailing(overrides, by)
         self._refuse_too_many(overrides)
+        guard = None
         if not request["force"]:
-            self._refuse_to_empty(overrides)
+            self._refuse_to_empty(overrides, self._store.overrides)
             self._refuse_broken_promises(overrides)
+            if overrides[0].strictness > 0:  # it takes servers out
+                guard = partial(self._refuse_to_empty, overrides)
         persisted = True
         if self._membership is not None and not request["local"]:
-            await self._membership.put_overrides(overrides)
+            await self._membership.put_overrides(overrides, guard)
         else:
             persisted = await self._store.put(*overrides)
         return {
@@ -307,9 +311,8 @@ class OverrideRequests:
                 if applying := overrides.of(service.vs, endpoint):
                     yield applying
 
-    def _refuse_to_empty(self, new: Sequence[Override]) -> None:
+    def _refuse_to_empty(self, new: Sequence[Override], present: Overrides) -> None:
         """Raise ApiError if a virtual server would lose its last usable server."""
-        present = self._store.overrides
         after = present.after(new)
         emptied = []
         servers = [override.server for override in new]
