@@ -92,6 +92,9 @@ def taken_over() -> None:
     perform("install the links", "apt-get install -y ./keepalive-py-keepalived_*.deb", "present")
     perform("downgrade to 0.8.0", downgrade, "0.8.0")
     perform("upgrade without options", "apt-get install -y ./keepalive-py*.deb </dev/null", "present")
+    uptime = "keepalive-ctl status --json | grep uptime_seconds"
+    reinstall = "apt-get install -y --reinstall ./keepalive-py_*.deb"
+    perform("reinstall", f"sleep 5; SECONDS=0; {reinstall}; {uptime}; echo took $SECONDS", "present")
 
     refusal = f"journalctl -u {UNIT} -o cat | grep 'Upgrade refused'"
     perform("downgrade with an unknown option", f"{downgrade}; {refusal}", "0.7.0")

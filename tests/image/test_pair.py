@@ -145,11 +145,14 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
         "install the links": (present, OURS, LINKS),
         "downgrade to 0.8.0": ("0.8.0", OURS, LINKS),
         "upgrade without options": (present, OURS, LINKS),
+        "reinstall": (present, OURS, LINKS),
     }
     for name, expected in in_place.items():
         assert_unnoticed(steps[name])
         assert_runs(steps[name], *expected)
     assert len({steps[name]["pid"] for name in in_place}) == 1
+    uptime, took = re.search(r'"uptime_seconds": (\d+).*\ntook (\d+)', steps["reinstall"]["output"]).groups()
+    assert int(uptime) <= int(took), "another build of the same version has to replace the daemon"
 
     refused = steps["downgrade with an unknown option"]
     assert_unnoticed(refused)
