@@ -62,6 +62,7 @@ class MonitoredCluster(Cluster):
         self.pages, self.tickets, self.visits = [], [], []
 
     def adapt(self, script):
+        script = script.replace("sysctl net.ipv4.fib_multipath_hash_policy=1", HASH_HEADERS)
         return super().adapt(script).replace("cp monitoring/", f"cp {ROOT}/examples/monitoring/")
 
     def build(self):
