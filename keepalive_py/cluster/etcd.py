@@ -76,11 +76,8 @@ class EtcdClient:
         self.gateway = gateway
         self.prefix = prefix
 
-    async def read(self, name: str = "", *, since: int = 0) -> Snapshot:
-        """Read all keys that begin with `name`, in pages of the same revision.
-
-        With `since`, only those that were written after that revision.
-        """
+    async def read(self, name: str = "") -> Snapshot:
+        """Read all keys that begin with `name`, in pages of the same revision."""
         start = self.prefix + name
         end = _end_of(start)
         items: dict[str, Item] = {}
@@ -88,8 +85,6 @@ class EtcdClient:
         time_slice = TimeSlice()
         while True:
             request = {"key": _encode(start), "range_end": end, "limit": PAGE_SIZE, "revision": revision}
-            if since:
-                request["min_mod_revision"] = since + 1
             reply = await self.gateway.call("kv/range", request)
             revision = revision or int(reply["header"]["revision"])
             pairs = reply.get("kvs", ())
@@ -142,7 +137,7 @@ class EtcdClient:
         return await self.commit({name: revision}, [Write(name, value, lease)])
 
     async def commit(
-        self, revisions: Mapping[str, int], writes: Iterable[Write], unchanged: Unchanged | None = None
+        self, revisions: Mapping[str, int], writes: Iterable[Write], unchanged: Iterable[Unchanged] = ()
     ) -> bool:
         """Do all writes in one transaction if no key in `revisions` has changed, and return whether it did.
 
@@ -154,11 +149,9 @@ class EtcdClient:
             {"key": self._key(name), "target": "MOD", "mod_revision": revision}
             for name, revision in revisions.items()
         ]
-        if unchanged is not None:
-            keys = {"key": self._key(unchanged.name), "range_end": _end_of(self.prefix + unchanged.name)}
-            conditions.append(
-                {**keys, "target": "MOD", "result": "LESS", "mod_revision": unchanged.since + 1}
-            )
+        for each in unchanged:
+            keys = {"key": self._key(each.name), "range_end": _end_of(self.prefix + each.name)}
+            conditions.append({**keys, "target": "MOD", "result": "LESS", "mod_revision": each.since + 1})
         operations: list[Json] = []
         for write in writes:
             if write.value is None:

@@ -30,7 +30,7 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from keepalive_py.cluster.decisions import turns
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
+from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot, Unchanged
 from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
 from keepalive_py.cluster.keys import SINGLE_KEY
@@ -295,13 +295,12 @@ class Membership:
 
     async def put_overrides(self, overrides: Iterable[Override], guard: Guard | None = None) -> None:
         """Apply overrides on all nodes, unless `guard` raises. Returns when this one has applied them."""
-        if guard is None:
-            writing = self._overrides.put(self._mutation_log, overrides)
-        else:
-            writing = self._overrides.put_guarded(
-                self._mutation_log, self._client, self._position, overrides, guard
-            )
-        await _with_api_errors(writing, LOCAL_HINT)
+        precondition = partial(self._ask_guard, guard) if guard else None
+        await _with_api_errors(self._overrides.put(self._mutation_log, overrides, precondition), LOCAL_HINT)
+
+    async def _ask_guard(self, guard: Guard) -> list[Unchanged]:
+        snapshot = await self._client.read(OVERRIDES)
+        return self._overrides.ask_guard(guard, snapshot, self._position.revision)
 
     async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
         await _with_api_errors(self._overrides.delete(self._mutation_log, keys, by, reason), LOCAL_HINT)

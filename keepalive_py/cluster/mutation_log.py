@@ -77,7 +77,7 @@ MAX_CONFLICT_TIME: Final = 10.0  # seconds of further attempts, while others wri
 COLLECT_INTERVAL: Final = 3600.0  # seconds
 
 # Raises an error to refuse a change, or returns the keys on which its consent depends.
-Precondition = Callable[[], Awaitable[Unchanged]]
+Precondition = Callable[[], Awaitable[Sequence[Unchanged]]]
 
 
 class Part(Protocol):
@@ -370,7 +370,7 @@ class MutationLog:
             attempted = successor(present, change.value, change.at, round(time.time(), 3), change.by)
             try:
                 writes = [*await self._key_and_record_writes(name, attempted), *change.also]
-                unchanged = await precondition() if precondition else None
+                unchanged = await precondition() if precondition else ()
                 if await self._client.commit(_revisions(name, items), writes, unchanged):
                     return attempted
                 if loop.time() < conflicts_end_at:

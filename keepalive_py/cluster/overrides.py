@@ -25,15 +25,14 @@ from functools import partial
 from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item, Unchanged
+from keepalive_py.cluster.etcd import EtcdError, Item, Snapshot, Unchanged
 from keepalive_py.cluster.keys import Keys, find_mistakes
-from keepalive_py.cluster.mutation_log import COVERED, DELETED_BY, Change, MutationLog
-from keepalive_py.cluster.position import Position
+from keepalive_py.cluster.mutation_log import COVERED, DELETED_BY, Change, MutationLog, Precondition
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.resources.overrides import ACTION, KEEP_OTHERS, REASON, WEIGHT
 from keepalive_py.health.override import Key, Override, Overrides, by_precedence, from_json, with_override
-from keepalive_py.net import Endpoint
+from keepalive_py.net import Address, Endpoint
 from keepalive_py.node.drains import CLOCK_INTERVAL
 from keepalive_py.printable import printable
 from keepalive_py.sessions.model import parse_end
@@ -45,7 +44,7 @@ OVERRIDES: Final = "overrides/"  # prefix of the keys
 VALUE: Final = Format(OVERRIDES, 1)
 DELETED_LAST_BY: Final = "deleted_last_by"
 UNKNOWN_AUTHOR: Final = "the cluster"
-MAX_QUEUE_TIME: Final = 15.0  # seconds that a guarded request waits for the others of this node
+MAX_CONDITIONS: Final = 100  # in one transaction; etcd takes 128
 FIELDS: Final = (
     ACTION, WEIGHT, REASON, KEEP_OTHERS,
     Field(name="by", doc="The author."),
@@ -62,8 +61,9 @@ SERVICE: Final = re.compile(
     r"|FWM \d+"
 )
 
-# Gets the overrides that are in force, and raises an error to refuse a request.
-Guard = Callable[[Overrides], None]
+# Gets the overrides that are in force. It raises an error to refuse a request, or returns the addresses of
+# the real servers that have to stay in service for its consent.
+Guard = Callable[[Overrides], Iterable[Address]]
 
 
 class OverrideTable(Protocol):
@@ -95,7 +95,6 @@ class ClusterOverrides:
         # rewrite the key.
         self._rewrite_at: dict[str, float] = {}
         self._changed = asyncio.Event()
-        self._guarded_writing = asyncio.Lock()  # spares the requests of this node conflicts with each other
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         """Apply changed keys to this node's overrides. An unreadable key leaves its overrides as they are."""
@@ -168,42 +167,33 @@ class ClusterOverrides:
             if name.startswith(OVERRIDES):
                 mutation_log.remember_deletion(name, restored, seen_at)
 
-    async def put(self, mutation_log: MutationLog, overrides: Iterable[Override]) -> None:
+    async def put(
+        self, mutation_log: MutationLog, overrides: Iterable[Override], precondition: Precondition | None
+    ) -> None:
         """Raises EtcdError."""
         for override in overrides:
-            await mutation_log.change(OVERRIDES + name_of(override.key), partial(_add_override, override))
+            name = OVERRIDES + name_of(override.key)
+            await mutation_log.change(name, partial(_add_override, override), precondition)
 
-    async def put_guarded(
-        self,
-        mutation_log: MutationLog,
-        client: EtcdClient,
-        position: Position,
-        overrides: Iterable[Override],
-        guard: Guard,
-    ) -> None:
-        """Like `put`, but only while `guard` accepts all overrides that etcd has at the moment of the write.
+    def ask_guard(self, guard: Guard, snapshot: Snapshot, followed_revision: int) -> list[Unchanged]:
+        """Show the guard the overrides of a snapshot, and return the keys on which its consent depends.
 
-        So of two requests that each leave only the other's server, one is refused.
+        So of two requests that each leave only the other's server, one has to ask again, and is refused.
         """
-
-        async def ask_guard() -> Unchanged:
-            recent = await client.read(OVERRIDES, since=position.revision)  # the table may lack these
-            values = (
-                _parse_or_empty(key.removeprefix(OVERRIDES), item.value) for key, item in recent.items.items()
-            )
-            guard(self._table.overrides.after(override for value in values for override in value.active()))
-            return Unchanged(OVERRIDES, recent.revision)
-
-        try:
-            await asyncio.wait_for(self._guarded_writing.acquire(), MAX_QUEUE_TIME)
-        except TimeoutError:
-            raise EtcdError("earlier overrides are still being written: try again") from None
-        try:
-            for override in overrides:
-                name = OVERRIDES + name_of(override.key)
-                await mutation_log.change(name, partial(_add_override, override), ask_guard)
-        finally:
-            self._guarded_writing.release()
+        items = {key.removeprefix(OVERRIDES): item for key, item in snapshot.items.items()}
+        known = self._table.overrides
+        present = known.after(())  # a copy
+        for key in known.by_key.keys() - map(key_of, items):
+            present.set(key, _merge((), known.all_of(key)))
+        for name, item in items.items():
+            if item.revision > followed_revision:
+                shared = _parse_or_empty(name, item.value).active()
+                present.set(key_of(name), _merge(shared, known.all_of(key_of(name))))
+        # The name of a key begins with the address, which has brackets if it is IPv6 and a port follows.
+        prefixes = [prefix for address in guard(present) for prefix in (f"{address}", f"[{address}]")]
+        if len(prefixes) > MAX_CONDITIONS:
+            prefixes = [""]
+        return [Unchanged(OVERRIDES + prefix, snapshot.revision) for prefix in prefixes]
 
     async def delete(self, mutation_log: MutationLog, keys: Iterable[Key], by: str, reason: str) -> None:
         """End the overrides with this reason. Raises EtcdError."""

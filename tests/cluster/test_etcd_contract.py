@@ -98,12 +98,11 @@ async def test_transactions_and_watches(store):
 
 async def test_keys_that_were_written_since_a_revision(store):
     client = store.client
-    assert await client.commit({}, [Write("other", "")], Unchanged("some/", 0))
+    assert await client.commit({}, [Write("other", "")], [Unchanged("some/", 0)])
     first, second = [await client.put(name, "") for name in ("some/b", "some/a")]
-    assert list((await client.read("some/", since=first)).items) == ["some/a"]
-    assert not await client.commit({}, [Write("other", "")], Unchanged("some/", first))
+    assert not await client.commit({}, [Write("other", "")], [Unchanged("some/", first)])
     await client.put("other", "")
-    assert await client.commit({}, [Write("other", "")], Unchanged("some/", second))
+    assert await client.commit({}, [Write("other", "")], [Unchanged("some/", second)])
 
 
 async def test_the_check_for_space_writes_nothing(store):

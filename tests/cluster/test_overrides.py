@@ -201,8 +201,27 @@ async def test_a_node_that_lags_behind_etcd_keeps_the_last_server(cluster, monke
     await wait_tables([first], {A: 0})
 
 
+async def test_a_node_that_has_missed_an_undrain_keeps_the_last_server(cluster, monkeypatch, capsys):
+    first, second, _ = cluster
+    assert await first.ctl("drain", A) == 0
+    await wait_tables(cluster, {A: 0, B: 1})
+    monkeypatch.setattr(second.membership._follower, "_apply", lambda *_, **__: asyncio.Event().wait())
+    assert await first.ctl("undrain", A) == 0
+    assert await first.ctl("drain", B) == 0
+    assert await second.ctl("drain", A) == 1
+    assert "no server would be left" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("server", ["2001:db8::{}", "[2001:db8::{}]:80"])
+async def test_two_drains_at_once_leave_a_server_with_ipv6(nodes, server):
+    config = SERVERS.replace("192.0.2.", "2001:db8:1::").replace("10.0.0.", "2001:db8::")
+    cluster = {number: await nodes.start(f"lvs{number}", config) for number in (1, 2)}
+    drains = (node.ctl("drain", server.format(number)) for number, node in cluster.items())
+    assert sorted(await asyncio.gather(*drains)) == [0, 1]
+
+
 async def test_of_many_drains_at_once_only_the_last_is_refused(nodes):
-    servers = [f"10.0.0.{number}" for number in range(1, 61)]
+    servers = [f"10.0.0.{number}" for number in range(1, 25)]
     more = "".join(f"real_server {server} 80 {{ weight 1 }}\n" for server in servers[2:])
     cluster = [await nodes.start(f"lvs{n}", SERVERS.removesuffix("}\n") + more + "}\n") for n in range(3)]
     clients = cycle(Client(str(node.directory / "control.sock")) for node in cluster)

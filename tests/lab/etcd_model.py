@@ -91,8 +91,7 @@ class EtcdModel:
     def _kv_range(self, body: Json) -> Json:
         if 0 < body.get("revision", 0) != self.revision:
             raise NotImplementedError("pages of an earlier revision")
-        least = body.get("min_mod_revision", 0)
-        return {"kvs": [pair for pair in self._pairs_of(body) if int(pair["mod_revision"]) >= least]}
+        return {"kvs": self._pairs_of(body)}
 
     def _pairs_of(self, body: Json) -> list[Json]:
         start = base64.b64decode(body["key"])

@@ -21,9 +21,11 @@ is *locked* for a team if an operator has taken the server out with it: by a dra
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import islice
 from typing import Any, Final
 
 from keepalive_py import shapes
@@ -42,12 +44,13 @@ from keepalive_py.health.decision import decide
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Key, Override, Overrides, permitted_weight, with_override
 from keepalive_py.health.service_state import ServiceState, Tier
-from keepalive_py.net import Endpoint
+from keepalive_py.net import Address, Endpoint
 from keepalive_py.plan.selection import Selector, parse_name
 
 __all__ = ["OverrideRequests", "target_of"]
 
 SYNC_TIMEOUT: Final = 5.0  # seconds
+MAX_CANDIDATES: Final = 100  # usable servers of a pool among which one is chosen that has to stay
 
 Json = dict[str, Any]
 
@@ -311,17 +314,25 @@ class OverrideRequests:
                 if applying := overrides.of(service.vs, endpoint):
                     yield applying
 
-    def _refuse_to_empty(self, new: Sequence[Override], present: Overrides) -> None:
-        """Raise ApiError if a virtual server would lose its last usable server."""
+    def _refuse_to_empty(self, new: Sequence[Override], present: Overrides) -> set[Address]:
+        """Raise ApiError if a virtual server would lose its last usable server.
+
+        Return addresses among which each of these virtual servers has a server that stays.
+        """
         after = present.after(new)
         emptied = []
+        staying: set[Address] = set()
         servers = [override.server for override in new]
         for service in self._targets.services_with(self._targets.visible_services, servers):
             # A service that already uses its sorry server has no serving real server to lose.
             if service.reported_tier is Tier.SORRY:
                 continue
-            if _has_usable_server(service, present) and not _has_usable_server(service, after):
+            usable = list(islice(_usable_addresses(service, after), MAX_CANDIDATES))
+            if not usable and any(_usable_addresses(service, present)):
                 emptied.append(vs_name(service.vs))
+            if usable and staying.isdisjoint(usable):
+                # At random, so that drains at the same time seldom depend on each other's servers.
+                staying.add(random.choice(usable))
         if emptied:
             raise ApiError(
                 409,
@@ -329,6 +340,7 @@ class OverrideRequests:
                 f"no server would be left that gets connections: {abbreviate(emptied)}",
                 "bring another server up first, or use --force",
             )
+        return staying
 
     def _refuse_broken_promises(self, new: Sequence[Override]) -> None:
         """Raise ApiError if the dataplane would treat clients in another way than the action promises.
@@ -355,8 +367,8 @@ def _servers_in_table(service: ServiceState) -> list[Endpoint]:
     return [rs.endpoint for rs, weight in weights if weight is not None]
 
 
-def _has_usable_server(service: ServiceState, overrides: Overrides) -> bool:
-    """Return whether a real server could serve under these overrides.
+def _usable_addresses(service: ServiceState, overrides: Overrides) -> Iterator[Address]:
+    """Yield the address of each real server that could serve under these overrides.
 
     A server counts if it is up, or is kept in the pool despite its failure, unless `observe_clients` has
     ejected it or it is leaving its pool. One that flap damping suppresses counts too, because it would return
@@ -369,6 +381,6 @@ def _has_usable_server(service: ServiceState, overrides: Overrides) -> bool:
         and server.ejection is None
         and not server.rs.is_leaving
     )
-    return any(
-        permitted_weight(overrides.of(service.vs, server.rs.endpoint), server.weight) for server in able
-    )
+    for server in able:
+        if permitted_weight(overrides.of(service.vs, server.rs.endpoint), server.weight):
+            yield server.rs.endpoint.address
