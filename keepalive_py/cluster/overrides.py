@@ -189,8 +189,7 @@ class ClusterOverrides:
             if item.revision > followed_revision:
                 shared = _parse_or_empty(name, item.value).active()
                 present.set(key_of(name), _merge(shared, known.all_of(key_of(name))))
-        # The name of a key begins with the address, which has brackets if it is IPv6 and a port follows.
-        prefixes = [prefix for address in guard(present) for prefix in (f"{address}", f"[{address}]")]
+        prefixes = [prefix for address in guard(present) for prefix in _prefixes_of(address)]
         if len(prefixes) > MAX_CONDITIONS:
             prefixes = [""]
         return [Unchanged(OVERRIDES + prefix, snapshot.revision) for prefix in prefixes]
@@ -243,6 +242,11 @@ def _remove_expired(name: str, text: str | None) -> Change | None:
 def name_of(key: Key) -> str:
     service, server = key
     return f"{server}@{service}" if service else server
+
+
+def _prefixes_of(address: Address) -> list[str]:
+    """Return how the names of a server's keys can begin. Before a port, IPv6 has brackets."""
+    return [f"{address}", f"[{address}]"] if address.version == 6 else [f"{address}"]
 
 
 def key_of(name: str) -> Key:
