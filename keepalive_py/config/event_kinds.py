@@ -80,3 +80,16 @@ EventKind = Literal[
     "vrrp_advert_refused",  # An instance has refused an advert.
 ]
 EVENT_KINDS: Final[tuple[str, ...]] = tuple(sorted(get_args(EventKind)))
+
+# Earlier names of kinds, with their successors. The `webhook` blocks of stored files still have them.
+RENAMED_KINDS: Final = {
+    "server_held": "server_kept_despite_failure",
+    "server_gone": "server_removed",
+    "service_gone": "service_removed",
+    "group_member_gone": "group_member_removed",
+    "override_lifted": "override_deleted",
+    "pool_steered_empty": "pool_emptied_by_override",
+    "pool_steered_full": "pool_refilled",
+    "vip_held": "vip_not_announced",
+    "agreed": "export_restored",
+}

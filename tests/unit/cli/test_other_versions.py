@@ -10,9 +10,9 @@ from pathlib import Path
 from socketserver import UnixStreamServer
 
 import pytest
+from keepalive_py.cli.reply import MISSING, decode_reply
 
 from keepalive_py.cli import ctl
-from keepalive_py.cli.reply import MISSING, decode_reply
 
 # Of commit 85abbdf, before many fields got other names: `held` is `kept_despite_failure` now.
 REPLIES = json.loads(Path(__file__).with_name("replies_of_another_version.json").read_text())

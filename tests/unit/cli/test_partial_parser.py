@@ -5,9 +5,9 @@ import subprocess
 import sys
 
 import pytest
+from keepalive_py.cli.former_names import add_former_names
 
 from keepalive_py.cli import ctl
-from keepalive_py.cli.former_names import add_former_names
 from keepalive_py.cli.help import TASKS
 
 WORDS = [word for words in TASKS.values() for word in words]

@@ -8,11 +8,11 @@ import json
 import pytest
 from daemon_rig import virtual_server
 from jsonschema import Draft202012Validator
+from keepalive_py.aliases import fields as aliases
 from lab.needs import ISOLATION
 from test_team_tokens import ADMIN, FOREIGN, OWN, SHARED, SHOP, TEXT, remote  # noqa: F401  a fixture
 
 from keepalive_py import shapes
-from keepalive_py.aliases import fields as aliases
 from keepalive_py.control.http.resource import JSON_TYPE
 from keepalive_py.control.openapi import document, schema_of
 from keepalive_py.control.resources import RESOURCES

@@ -5,16 +5,16 @@ from __future__ import annotations
 import re
 
 import pytest
+from keepalive_py.aliases import metrics, names
+from keepalive_py.cli.former_names import add_former_names
 from releases import RELEASES, declared, recorded_names
 from releases.observed import Observation
 
-from keepalive_py.aliases import metrics, names
 from keepalive_py.announcer.export_monitor import MismatchKind
 from keepalive_py.announcer.render import BgpAnnouncer
 from keepalive_py.announcer.uplink import UplinkState
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli import ctl, options
-from keepalive_py.cli.former_names import add_former_names
 from keepalive_py.config.build import language
 from keepalive_py.config.event_kinds import EVENT_KINDS
 from keepalive_py.config.schema.value_types import Ignored
