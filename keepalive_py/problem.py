@@ -10,10 +10,10 @@ import enum
 import re
 import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from keepalive_py import shapes
-from keepalive_py.dataclasses import dataclass, field, replace
 
 __all__ = ["Problem", "Severity", "merged", "server_in", "server_place", "service_in"]
 

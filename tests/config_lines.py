@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.source import Source
 from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
-from keepalive_py.dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

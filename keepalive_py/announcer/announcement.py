@@ -16,6 +16,7 @@ states in which an address is exported, also with a lower preference.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from ipaddress import collapse_addresses, ip_network
 from typing import Any
 
@@ -25,7 +26,6 @@ from keepalive_py.announcer.vips import Vip
 from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import local_addresses, slots

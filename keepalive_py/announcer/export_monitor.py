@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.announcer.routing.client import Exports, Route, Session
-from keepalive_py.dataclasses import dataclass
 
 
 class MismatchKind(enum.Enum):

@@ -19,13 +19,13 @@ import contextlib
 import random
 import socket
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.net import Address, Endpoint, family_of
 from keepalive_py.system.tasks import cancel_and_wait, start_loop

@@ -28,9 +28,9 @@ from __future__ import annotations
 
 import enum
 import math
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.health.guards.damping import REUSE, SUPPRESS, charged, decayed
 

@@ -7,10 +7,11 @@ pass again. So the routes stay, unless `network_probe` finds that the node is cu
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes
 from keepalive_py.announcer.network_probe import ProbeTargets, targets_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.node.component import Node
 

@@ -22,6 +22,7 @@ import contextlib
 import itertools
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator
+from dataclasses import replace
 from typing import Any, Final
 
 from keepalive_py.announcer.announcement import Announcement
@@ -39,7 +40,6 @@ from keepalive_py.announcer.routing.client import (
 )
 from keepalive_py.announcer.wrong_exports import OWN_FILE_REMEDY, WrongExports
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, Network, RoutingDaemon
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import Export, ExportState
 from keepalive_py.problem import Problem, merged

@@ -10,12 +10,12 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.announcer.vips import Target, Vip
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.decision import sorry_weight
 from keepalive_py.health.eligibility import ServiceStatus, Tristate
 from keepalive_py.health.service_state import ServiceState

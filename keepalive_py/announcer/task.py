@@ -24,6 +24,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Collection, Iterator
+from dataclasses import asdict
 from typing import Any, Final
 
 from keepalive_py.announcer.adoption import reserved_addresses, served_addresses
@@ -41,7 +42,6 @@ from keepalive_py.announcer.vip_states import VipStates
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, OnStop
 from keepalive_py.config.missing_rule import rule_requests
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import asdict
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Listener, Rtnetlink

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import UplinkConfig
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.links import NUD_FAILED, NUD_REACHED, Link, Neighbour
 
 BONDS: Final = ("bond", "team")

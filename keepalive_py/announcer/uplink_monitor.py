@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import asdict
 from typing import Any, Final
 
 from keepalive_py.announcer.neighbour_listener import NeighbourListener
@@ -17,7 +18,6 @@ from keepalive_py.announcer.uplink import (
     uplink_status,
 )
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, UplinkConfig
-from keepalive_py.dataclasses import asdict
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.kernel.links import Link, Neighbour, Rtnetlink

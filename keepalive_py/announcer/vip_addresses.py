@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.announcer.adoption import BGP_PORT, BOUND_ADDRESS, router_addresses
@@ -33,7 +34,6 @@ from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.config.blocks.bgp_announcer import HOLD_INTERFACE, NO_INTERFACE, BgpAnnouncer
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import NamedPlace, Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Position, Reading

@@ -22,6 +22,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
@@ -39,7 +40,6 @@ from keepalive_py.announcer.work_queue import WorkQueue
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.eligibility import (
     Eligibility,
     EligibilityReason,

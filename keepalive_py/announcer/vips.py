@@ -10,10 +10,10 @@ of the address's own family.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 
 from keepalive_py.config.blocks.bgp_announcer import AnnouncedVip, BgpAnnouncer, ServiceName
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation

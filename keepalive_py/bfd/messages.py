@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Verdict
 from keepalive_py.net import Address
 

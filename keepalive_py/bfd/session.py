@@ -7,10 +7,10 @@ numbers are those of the RFC. Times are seconds on the clock of the caller.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
-from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.wire.bfd import Control, Diagnostic, State, encode
 
 __all__ = ["Session", "Transition"]

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Generator
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import (
@@ -36,7 +37,6 @@ from keepalive_py.checkers.operations import (
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Flag, Text
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.service_state import MAX_WEIGHT
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint

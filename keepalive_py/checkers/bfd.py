@@ -6,13 +6,13 @@ which is down.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import TIMING, CheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import Word
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckFailed, CheckPassed, CheckReported
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, outcome, server_name

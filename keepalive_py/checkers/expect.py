@@ -10,6 +10,7 @@ each result or throws ProbeFailed.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, Final
 
@@ -32,7 +33,6 @@ from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import BadValue, Draft, OnMissingValue, extra_keyword
 from keepalive_py.config.schema.value_types import EscapedText, Flag, RegexLine
 from keepalive_py.config.secret import hide_in_reply, secrets_of
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Reason
 from keepalive_py.text import decode_text, encode_text
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import Checker
@@ -31,7 +32,6 @@ from keepalive_py.config.schema.declarations import (
     used_as,
 )
 from keepalive_py.config.schema.value_types import Integer, Word
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckEvent, CheckFailed, CheckPassed, CheckReported
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name

@@ -8,13 +8,13 @@ As in keepalived, that verdict still ends the down state in which a check with `
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import Checker, Exit, Probe, ProbeFailed, Run
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, extra_keyword, keyword
 from keepalive_py.config.schema.value_types import Account, Flag, Integer, Script, ScriptLine
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.checker_state import CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckEvent, CheckFailed, CheckPassed, CheckReported
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name

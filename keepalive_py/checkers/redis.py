@@ -9,6 +9,7 @@ Source: the Redis serialization protocol (RESP), and the commands AUTH and PING,
 from __future__ import annotations
 
 from collections.abc import Generator
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import REMAINING, Checker, Operation, Probe, Receive, Send, connection
@@ -16,7 +17,6 @@ from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Word
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.text import decode_text, encode_text
 

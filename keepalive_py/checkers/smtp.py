@@ -6,10 +6,11 @@ Replies may have several lines; keepalived reads only one and fails such servers
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Generator
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.checkers.operations import Checker, Operation, Probe, ProbeFailed, Receive, Send, connection
 from keepalive_py.config.blocks.check import TIMEOUT, CheckConfig, NetworkCheckConfig
 from keepalive_py.config.schema.declarations import OnMissingValue, keyword
@@ -21,7 +22,6 @@ from keepalive_py.config.schema.value_types import (
     IpAddress,
     Word,
 )
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.health.checker_state import RETRYING_WHILE_DOWN, CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckFailed, CheckPassed, CheckReported

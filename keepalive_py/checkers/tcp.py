@@ -6,6 +6,7 @@ with a reset. The program on the server does not notice.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import ANYWHERE, Checker, Connect, Probe, SendSyn, connection, source_of
@@ -13,7 +14,6 @@ from keepalive_py.checkers.proxy import proxy_keyword, send_proxy_header
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Flag
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.messages.check_messages import ConnectionMessages
 from keepalive_py.health.verdict import PASSED
 

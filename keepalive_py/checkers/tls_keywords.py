@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar
 
 from keepalive_py.checkers.operations import StartTls
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import HostFile, Switch, Text
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["TlsCheckConfig"]
 

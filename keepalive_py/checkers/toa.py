@@ -11,18 +11,18 @@ state. The test address appears in the access log of the server and in its limit
 
 from __future__ import annotations
 
+import dataclasses
 import ipaddress
 import os
 import re
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.checkers.operations import Checker, Probe, RequestWithTcpOption, source_of
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.blocks.toa import LAYOUT_NAMES
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Choice, Flag, Integer, IpAddress, Word
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Verdict
 from keepalive_py.net import Address, Endpoint, parse_address
 from keepalive_py.text import encode_text

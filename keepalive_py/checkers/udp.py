@@ -12,6 +12,7 @@ After MAX_DATAGRAMS such timeouts the verdict is Unknown.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import (
@@ -27,7 +28,6 @@ from keepalive_py.checkers.operations import (
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import HexBytes, HexPattern, Integer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.messages.check_messages import ConnectionMessages
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown, Verdict
 from keepalive_py.wire.padding import payload

@@ -10,6 +10,7 @@ import asyncio
 import os
 import shlex
 import sys
+from dataclasses import replace
 
 from keepalive_py.cli import start
 from keepalive_py.cli.client import checks_only_socket
@@ -23,7 +24,6 @@ from keepalive_py.daemon.paths import NO_CONTROL, paths
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.daemon.runtime import DaemonRuntime
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.reading import with_checkout
 from keepalive_py.net import MEMORY
 from keepalive_py.system import disk, late_imports, log, log_setup, process

@@ -11,13 +11,13 @@ of the start to the shell (see `system.background`). It is None in the foregroun
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import gc
 import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from keepalive_py import dataclasses
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.version import running_on, title
 from keepalive_py.config.model import GlobalDefs

@@ -17,6 +17,7 @@ from __future__ import annotations
 import contextlib
 import json
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.client_address.component import ModuleManager
@@ -25,7 +26,6 @@ from keepalive_py.control.http.resource import JSON_TYPE, Call, RawResponse, Res
 from keepalive_py.control.http.unix_socket import load_server
 from keepalive_py.control.metrics import Exposition, module_metrics
 from keepalive_py.control.resources.metrics import METRICS_TYPE
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.net import Endpoint
 from keepalive_py.problem import Problem

@@ -14,13 +14,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import functools
 import threading
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, TypeVar
 
-from keepalive_py import dataclasses
 from keepalive_py.client_address.flavours import Wanted, wanted
 from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs

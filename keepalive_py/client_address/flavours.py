@@ -19,12 +19,12 @@ getsockopt(2), which a test handshake cannot verify.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py import dataclasses
 from keepalive_py.config.blocks.toa import ToaModule
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.wire.toa import Layout, Layouts
 
 __all__ = ["FLAVOURS", "Flavour", "Wanted", "as_loaded", "flavour_of", "wanted"]

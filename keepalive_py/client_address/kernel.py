@@ -8,11 +8,11 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.client_address.load_errors import HostFacts
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["LoadedModule", "TAINTS", "host", "collect_kernel_log", "is_graphics_module", "loaded_module"]
 

@@ -11,10 +11,10 @@ import errno
 import os
 import re
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
 from keepalive_py.client_address.modinfo import ModInfo
 from keepalive_py.config.blocks.toa import Parameter
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.syscalls import NUMBERS, processor
 

@@ -12,9 +12,9 @@ import contextlib
 import re
 import struct
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 
 __all__ = ["ModInfo", "parse"]

@@ -7,6 +7,7 @@ tested with each of its *layouts*, the formats of that option. A module without 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,6 @@ from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.statistics import Counter
 from keepalive_py.client_address.statistics import parse as parse_statistics
 from keepalive_py.client_address.verdict import ModuleOutcome, Result
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.eligibility import Tristate
 

@@ -13,9 +13,8 @@ The counters of ttm have other names, which are translated to those of toa.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
-
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Counter", "parse", "warnings"]
 

@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.net import Endpoint
 

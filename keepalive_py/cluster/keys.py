@@ -6,6 +6,7 @@ A value that this node cannot read stays in etcd, and changes nothing on this no
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import fields
 from functools import partial
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar
@@ -13,7 +14,6 @@ from typing import Any, Final, Generic, TypeVar
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.fields import Field
-from keepalive_py.dataclasses import fields
 from keepalive_py.health.override import as_time
 from keepalive_py.printable import printable
 from keepalive_py.problem import Problem

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import asdict, dataclass
 from typing import Final
 
 from keepalive_py.cluster.decisions.lock import may_acquire, must_release, must_take
@@ -16,7 +17,6 @@ from keepalive_py.cluster.keys import SINGLE_KEY, Keys, parse_record
 from keepalive_py.cluster.mutation_log import Change, MutationLog
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
-from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.node.drains import Drain
 from keepalive_py.printable import printable
 from keepalive_py.system import log

@@ -38,6 +38,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.decisions.mutations import Action, Decision, Mutation, Stored, decide, successor
@@ -54,7 +55,6 @@ from keepalive_py.cluster.etcd import (
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.position import REPAIR_KEY
 from keepalive_py.cluster.write_failures import WriteFailures
-from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed

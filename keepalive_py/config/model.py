@@ -18,6 +18,7 @@ A field made with `keyword` also declares the syntax that sets it; `schema.decla
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import ClassVar
 
 from keepalive_py.config.blocks.access_lists import ALLOW, CLIENT_LINES, DENY, AccessList
@@ -50,7 +51,6 @@ from keepalive_py.config.schema.declarations import Keyword, OnDuplicate, keywor
 from keepalive_py.config.schema.global_value_types import LvsFlushOnStop, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.config.schema.value_types import Block, Script, Word
 from keepalive_py.config.side_file import UnmatchedBlock
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = [
     "BfdInstance",

@@ -6,9 +6,9 @@ The daemon passes it to `Component.prepare_pools` and `Component.follow_pools` i
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.dataclasses import dataclass, replace
 
 __all__ = ["PoolChange", "have_same_settings"]
 

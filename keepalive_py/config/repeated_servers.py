@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
@@ -30,7 +31,6 @@ from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.preprocess.line_reader import LineReader
 from keepalive_py.config.schema.declarations import Draft, field_names
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, family_of, parse_address
 
 __all__ = ["RepeatedServer", "RepeatedServers", "ServerCopies"]

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, fields, is_dataclass
 from functools import lru_cache
 from typing import Any, Final
 
-from keepalive_py.dataclasses import dataclass, fields, is_dataclass
 from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["HIDDEN", "Secret", "hide", "hide_in_reply", "secrets_of"]

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Hashable, Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, Family
 
 __all__ = ["check_names", "twin_key", "with_joint_checks", "with_shared_marks"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, fields
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from keepalive_py.component import Component
@@ -15,7 +16,6 @@ from keepalive_py.daemon.process_settings import ProcessSettings
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.daemon.stored_data import StoredData
-from keepalive_py.dataclasses import dataclass, fields
 from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing import Engine

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import os
 import re
+from dataclasses import replace
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
@@ -17,7 +18,6 @@ from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import LoadedConfig, without_vrrp
 from keepalive_py.daemon.reload.reloader import Reloader
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.table_managers import KEEPALIVED, VRRP_ONLY, Process, processes
 from keepalive_py.system import disk, forked, log
 from keepalive_py.system.tasks import cancel_and_wait, start_loop

@@ -9,6 +9,7 @@ reload that adds more than VRRP. If that fails, the request or reload is refused
 from __future__ import annotations
 
 import contextlib
+from dataclasses import fields, replace
 
 from keepalive_py.config.blocks.global_defs.ipvs import IpvsSettings
 from keepalive_py.config.blocks.global_defs.monitoring import MonitoringSettings
@@ -17,7 +18,6 @@ from keepalive_py.config.model import Config, GlobalDefs
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, without_vrrp
-from keepalive_py.dataclasses import fields, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.nft_socket import NfTables
 from keepalive_py.kernel_resources import FULLNAT_TABLE

@@ -13,6 +13,7 @@ import asyncio
 import contextlib
 import shlex
 from collections.abc import Iterator
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import TYPE_CHECKING, ClassVar, Final, cast
 
@@ -20,7 +21,6 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload import generations
 from keepalive_py.daemon.reload.history import ConfigHistory
-from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.problem import Problem
 from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk, log

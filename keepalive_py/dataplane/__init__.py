@@ -34,11 +34,11 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane

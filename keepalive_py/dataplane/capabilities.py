@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -27,7 +28,6 @@ from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane import agent_of
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED

@@ -6,12 +6,12 @@ Each daemon has a `Claim`. `table_claim` publishes ours, and `table_managers` fi
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.blocks.reconcile import ForeignPolicy, reconcile_of
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.global_value_types import LvsFlushOnStop
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.plan.desired import slots
 
 __all__ = ["EVERYTHING", "Claim", "claim_of"]

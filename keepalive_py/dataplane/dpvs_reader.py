@@ -14,10 +14,10 @@ from __future__ import annotations
 import contextlib
 import errno
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.dpvs_client import AgentClient
 from keepalive_py.dataplane.dpvs_record import UnreportedOptions
 from keepalive_py.dataplane.interface import Counters, ServiceCounters

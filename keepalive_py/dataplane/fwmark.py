@@ -18,9 +18,9 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark_table import FwmarkTable, Marked
 from keepalive_py.dataplane.interface import Dataplane, LetPass, ServiceCounters, StepError, nothing_passes

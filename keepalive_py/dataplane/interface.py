@@ -11,10 +11,10 @@ adds it, and deleting a missing entry succeeds.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Protocol
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.steps import Step
 from keepalive_py.plan.table import ServiceKey, Table

@@ -18,12 +18,12 @@ import contextlib
 import errno
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import partial
 from itertools import chain
 from struct import Struct
 from typing import TypeVar
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.interface import Counters, LetPass, ServiceCounters, nothing_passes
 from keepalive_py.dataplane.ipvs_socket import MAX_DUMP_ATTEMPTS, IpvsSocket
 from keepalive_py.dataplane.step_errors import service_of

@@ -14,11 +14,11 @@ boot. `_encode_record` writes its fields, and `_parse` reads them into a `Record
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from collections.abc import Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
-from keepalive_py import dataclasses
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, LvsSyncDaemon, LvsTimeouts
 from keepalive_py.dataplane.capabilities import SYNC_DAEMON, TIMEOUTS, Capabilities

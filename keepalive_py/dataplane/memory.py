@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from ipaddress import IPv4Address
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, LvsSyncDaemon, LvsTimeouts, TunnelType
-from keepalive_py.dataclasses import asdict, dataclass, field, replace
 from keepalive_py.dataplane import step_errors
 from keepalive_py.dataplane.hints import INT_MAX
 from keepalive_py.dataplane.interface import Counters, ServiceCounters, StepError

@@ -20,10 +20,10 @@ import os
 import re
 import socket
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.claims import EVERYTHING, Claim
 from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces

@@ -10,13 +10,13 @@ import asyncio
 import contextlib
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.capacity import growth
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl

@@ -12,11 +12,11 @@ is bound to it or to a wildcard.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.diagnosis.services import ManagedAddresses, Server, Service

@@ -27,6 +27,7 @@ import os
 import time
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from dataclasses import dataclass, replace
 from functools import cache, partial
 from ipaddress import ip_address
 from itertools import islice
@@ -36,7 +37,6 @@ from keepalive_py.component import Component
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, is_forwarding_off
 from keepalive_py.dataplane.fwmark import estimate_counters

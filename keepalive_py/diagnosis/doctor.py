@@ -24,13 +24,13 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane import agent_of, choose, in_use
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, is_forwarding_off, read_sysctl

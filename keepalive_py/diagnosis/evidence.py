@@ -37,9 +37,9 @@ The rules:
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.report import Finding, Outcome, Step, failed
 from keepalive_py.diagnosis.services import Server, Service
 from keepalive_py.diagnosis.trace_checks import LAST_RESORTS, TraceResult

@@ -27,10 +27,10 @@ import sys
 import typing
 from bisect import bisect, bisect_left
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
 from itertools import dropwhile
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.kernel.codecs import nft_rules
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, Set, Table, Verdict, rule_name

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.firewall import Decision, Drop, Packet, Ruleset, decisions, later_choice
 from keepalive_py.diagnosis.firewall_programs import advice_for_program
 from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.nftables.support import FTP_PORT
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, possible_changes
 from keepalive_py.diagnosis.services import Service, services_of

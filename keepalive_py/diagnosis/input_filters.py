@@ -17,11 +17,11 @@ from __future__ import annotations
 
 from bisect import bisect
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import cache, partial
 from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
 from keepalive_py.diagnosis.firewall import (
     NEW,

@@ -17,13 +17,13 @@ A step can get several findings, and the report shows the worst outcome.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config
 from keepalive_py.config.vrrp_consistency import is_strict, version_of
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.overheard import PacketCapture, SeenAdvert
 from keepalive_py.diagnosis.owners import moving_remedy
 from keepalive_py.diagnosis.report import Finding, Step, failed, passed, untested

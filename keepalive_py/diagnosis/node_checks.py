@@ -19,13 +19,13 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import cache, cached_property, partial
 from itertools import islice
 from typing import Final
 
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import (
     CONNTRACK,
     forwards_from,

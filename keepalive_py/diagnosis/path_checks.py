@@ -29,13 +29,13 @@ import errno
 import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.host import ANY_CLIENT, full_conntrack
 from keepalive_py.diagnosis.network_remedies import hidden_address_command, routes_command
 from keepalive_py.diagnosis.node_checks import NodeChecks, not_on_link

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
 from keepalive_py.diagnosis.report import Finding, Step, failed
 from keepalive_py.diagnosis.services import Service

@@ -12,11 +12,11 @@ from __future__ import annotations
 import contextlib
 import shlex
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding, TunnelType
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.dataplane.fullnat.sysctl import link_setting
 from keepalive_py.diagnosis.firewall import NEW, Hook, Packet, translating_rule
 from keepalive_py.diagnosis.firewall_remedies import packets_like

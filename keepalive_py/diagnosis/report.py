@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any
 
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.problem import Problem, Severity, merged
 
 

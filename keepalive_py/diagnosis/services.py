@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.virtual_server import SorryServer
 from keepalive_py.config.model import Config, Forwarding, RealServer, Tunnel, VirtualServer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Endpoint, family_of
 from keepalive_py.plan.desired import local_addresses, place_in, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation

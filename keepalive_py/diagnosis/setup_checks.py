@@ -10,10 +10,10 @@ virtual server. Each returns a `Finding`: one `Step` of the report has passed, h
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config, Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA, toa_switched_off
 from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, forwarding_command, read_sysctl
 from keepalive_py.diagnosis import blockers

@@ -25,11 +25,11 @@ The names of our own nftables tables begin with PREFIX. All other rules are the 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.sysctl import forwarding_command, forwards_from, link_setting
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.firewall import INVALID, Packet

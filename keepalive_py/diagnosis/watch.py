@@ -11,9 +11,9 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.diagnosis import transfer
 from keepalive_py.diagnosis.icmp_errors import ErrorListener, IcmpError
 from keepalive_py.diagnosis.services import Service

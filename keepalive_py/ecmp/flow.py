@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from keepalive_py.dataclasses import dataclass
+from dataclasses import dataclass
+
 from keepalive_py.net import Address, Protocol
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from ipaddress import ip_address
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.ecmp import linux, tables
 from keepalive_py.ecmp.flow import Flow, NextHop
 from keepalive_py.ecmp.siphash import siphash

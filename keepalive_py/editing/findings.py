@@ -11,9 +11,7 @@ import os
 import re
 import shlex
 from collections.abc import Callable, Iterator, Mapping
-
-# Not `keepalive_py.dataclasses`: users of the library apply their own tools to `Finding`.
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
@@ -24,7 +22,6 @@ from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.tools.lint import lint_across_services, lint_service
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.nodes import Reading
 from keepalive_py.editing.reports import warnings_of
 from keepalive_py.net import Address

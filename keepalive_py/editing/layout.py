@@ -13,6 +13,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from functools import cached_property
 from itertools import pairwise
 from typing import Any, Final, TypeVar
@@ -23,7 +24,6 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.preprocess.line_reader import LineReader
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Ignored, Lines
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.document import Document, NewLine, Splice
 from keepalive_py.editing.errors import EditError
 from keepalive_py.editing.outline import Entry, outline

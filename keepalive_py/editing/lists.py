@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.virtual_server_group import GroupMember
@@ -30,7 +31,6 @@ from keepalive_py.config.schema.declarations import BadValue, Keyword, Kind
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Lines, words_of
 from keepalive_py.config.tools.plain_values import line_of
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
 from keepalive_py.editing.findings import ROUTE_SELECTORS, attributes_of, destination_of, warning

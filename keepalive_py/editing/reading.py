@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import os
 import stat
+from dataclasses import replace
 
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load, main_directory, read
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles, is_installed
 from keepalive_py.sources.files import FileSystem
 

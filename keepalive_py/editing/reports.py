@@ -6,14 +6,12 @@ name. `merged` lists a diagnostic of several nodes once, and names the nodes unl
 
 from __future__ import annotations
 
+import dataclasses
 import os
 from collections.abc import Iterable, Iterator, Mapping
-
-# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from keepalive_py import dataclasses
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.language.spelling import nearest

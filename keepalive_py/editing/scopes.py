@@ -21,6 +21,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cache
 from itertools import takewhile
 from typing import Final, NamedTuple
@@ -33,7 +34,6 @@ from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.config.schema.declarations import Keyword
 from keepalive_py.config.schema.registry import Grammar
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
 from keepalive_py.editing.layout import Layout

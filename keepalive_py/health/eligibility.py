@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final
-
-from keepalive_py.dataclasses import dataclass, field
 
 MAX_NAMED: Final = 3
 

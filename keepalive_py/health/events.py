@@ -32,8 +32,9 @@ Event
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from keepalive_py.config.model import CheckConfig, GroupMember, RealServer, SorryServer, VirtualServer
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.verdict import Failed, Passed, Reason
 
 

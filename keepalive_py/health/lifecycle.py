@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
 
 from keepalive_py.config.model import (
     CheckConfig,
@@ -19,7 +20,6 @@ from keepalive_py.config.model import (
     VirtualServer,
 )
 from keepalive_py.config.twins import twin_key
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.decision import before_override
 from keepalive_py.health.events import Event, ServerUp, ServerWithdrawn, ServiceRemoved, ServiceWithdrawn

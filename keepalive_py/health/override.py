@@ -29,12 +29,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py import shapes
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.actors import end_of
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint

@@ -17,14 +17,14 @@ Besides its checks, a real server has this state:
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 import hashlib
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from keepalive_py import dataclasses
 from keepalive_py.config.model import CheckConfig, VirtualServer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.checker_state import CheckerState, CheckState
 from keepalive_py.health.events import Event
 from keepalive_py.health.membership import reapply_guards

@@ -9,8 +9,8 @@ address, a bug in a checker); it is counted and shown, and never takes a server 
 from __future__ import annotations
 
 import enum
+from dataclasses import dataclass, field
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.printable import MAX_LENGTH, printable
 
 

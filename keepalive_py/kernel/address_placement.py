@@ -32,9 +32,9 @@ import enum
 import errno
 import os
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import NamedPlace, Ownership
 from keepalive_py.kernel.codecs import rtnetlink as wire

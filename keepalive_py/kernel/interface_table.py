@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs import rtnetlink as wire
 from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry, LinkEntry

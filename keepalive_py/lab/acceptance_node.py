@@ -12,11 +12,11 @@ import contextlib
 import os
 import subprocess
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane import choose
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl

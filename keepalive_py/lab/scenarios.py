@@ -13,11 +13,11 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import pairwise
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.lab.cluster import OTHER_SWITCH, Cluster
 from keepalive_py.lab.long_connections import LongConnections
 from keepalive_py.lab.network import DR_VIP, SWITCHES, VIP

@@ -14,10 +14,10 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.blocks.session_replication import PORT
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.lab.cluster import Cluster
 from keepalive_py.lab.long_connections import LongConnections
 from keepalive_py.lab.network import DR_VIP, TUN_VIP, VIP, VIP6

@@ -10,9 +10,9 @@ import asyncio
 import contextlib
 import socket
 import time
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.lab.live_time import MAX_TICK
 from keepalive_py.lab.namespace import LIMIT, Namespace
 from keepalive_py.lab.waiting import eventually

@@ -6,8 +6,6 @@ They are copies of the internal model (`config.model`), so that the model can ch
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-
-# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any, Literal, NoReturn, TypedDict, cast

@@ -10,9 +10,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Mapping
-
-# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, NoReturn
 
 from keepalive_py.config.build import Loaded
@@ -21,7 +19,6 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import node_of
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.findings import Finding, finding_of
 from keepalive_py.editing.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
 from keepalive_py.editing.reading import with_checkout

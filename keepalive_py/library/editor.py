@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from functools import partial
 from typing import Any, Self
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.additions import add
 from keepalive_py.editing.findings import Finding, finding_of
 from keepalive_py.editing.keywords import unset_keyword

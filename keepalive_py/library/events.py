@@ -6,8 +6,6 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncGenerator, Mapping
-
-# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Protocol
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address
 
 __all__ = ["AddressHolder", "AddressState", "Export", "ExportState", "Fitness", "HeldAddress"]

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.node.addresses import AddressState, HeldAddress
 
 __all__ = ["Peer", "departure_blocker"]

@@ -23,10 +23,10 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, Final
 
-from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.actors import end_of
 from keepalive_py.net import Address
 from keepalive_py.system import disk

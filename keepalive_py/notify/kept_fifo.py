@@ -23,12 +23,12 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from keepalive_py.config.model import NotifyFifo
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.notify.fifo import Fifo, FifoError
 from keepalive_py.notify.script_needs import with_rights_remedy
 from keepalive_py.notify.scripts import Launch, LaunchFailed, Running

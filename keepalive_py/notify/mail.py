@@ -15,9 +15,9 @@ import collections
 import contextlib
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 
 from keepalive_py.config.model import Mail as MailSettings
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition

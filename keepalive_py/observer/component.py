@@ -24,13 +24,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange, have_same_settings
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, OBSERVING, Capabilities
 from keepalive_py.health.events import Event
 from keepalive_py.health.messages.names import rs_name, vs_label

@@ -24,10 +24,10 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.model import Config, RealServer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.health.verdict import Passed, Verdict

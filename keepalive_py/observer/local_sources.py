@@ -9,13 +9,13 @@ from __future__ import annotations
 import errno
 import socket
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import DPVS, MEMORY, Address, family_of
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition

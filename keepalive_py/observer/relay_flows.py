@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import math
 import struct
+from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.check import ServicePath
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Endpoint
 from keepalive_py.wire import probes, tcp
 from keepalive_py.wire.icmp import checksum

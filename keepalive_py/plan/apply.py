@@ -8,9 +8,9 @@ missing service is an error.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address
 from keepalive_py.plan.steps import (
     AddDestination,

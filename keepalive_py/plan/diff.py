@@ -16,8 +16,8 @@ tables has one after every step.
 from __future__ import annotations
 
 from collections.abc import Set as AbstractSet
+from dataclasses import replace
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.plan.steps import (
     AddDestination,

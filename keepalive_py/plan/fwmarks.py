@@ -24,11 +24,11 @@ from __future__ import annotations
 import itertools
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, GlobalDefs
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, AddressRange, Family, Protocol
 from keepalive_py.plan.table import FwmarkRange, ServiceKey, Table
 

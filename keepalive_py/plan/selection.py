@@ -17,11 +17,11 @@ from __future__ import annotations
 import contextlib
 import re
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.messages.spellings import canonical, is_ipv4_mark, service_name, spellings
 from keepalive_py.health.service_state import ServerState, ServiceState

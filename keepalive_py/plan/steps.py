@@ -5,7 +5,8 @@ Each step is one command to the dataplane. Their order matters: see `plan.diff`.
 
 from __future__ import annotations
 
-from keepalive_py.dataclasses import dataclass, field
+from dataclasses import dataclass, field
+
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.plan.table import Destination, FwmarkRange, Service, ServiceKey
 

@@ -7,11 +7,11 @@ are added. It has no counters, so tables can be compared.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field, fields
 from functools import lru_cache
 from typing import Final
 
 from keepalive_py.config.model import Forwarding, SchedulerFlag, Tunnel
-from keepalive_py.dataclasses import dataclass, field, fields
 from keepalive_py.net import Address, Endpoint, Family, Protocol
 
 

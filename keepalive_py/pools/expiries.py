@@ -10,9 +10,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
-
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["FAILING_TIME", "ExpiredServers", "Health", "Limit", "settle"]
 

@@ -7,12 +7,12 @@ address. The port is the pool's own, or with SRV records that of the virtual ser
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from dataclasses import fields, replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import CheckConfig, Config, NetworkCheckConfig, RealServer, VirtualServer
-from keepalive_py.dataclasses import fields, replace
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation

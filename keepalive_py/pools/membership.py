@@ -34,12 +34,12 @@ After a boot, the saved addresses of a pool may belong to other applications. So
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import NetworkCheckConfig, RealServer, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.membership import has_fallen_silent
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Endpoint

@@ -16,9 +16,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 
 from keepalive_py.config.model import Config, RealServer, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.saved_state import service_key
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.pools.membership import PoolMembership

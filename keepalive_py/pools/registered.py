@@ -9,11 +9,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.blocks.real_server import REGISTERED
 from keepalive_py.config.model import RealServer, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, Endpoint, parse_address
 
 __all__ = ["RegisteredServers"]

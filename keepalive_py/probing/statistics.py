@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from dataclasses import dataclass, field
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.verdict import Failed, Passed, Verdict
 
 DURATION_BOUNDS: Final = (0.001, 0.0025, 0.005, 0.010, 0.025, 0.050, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)

@@ -23,8 +23,7 @@ A daemon without such checks imports only `component`.
 from __future__ import annotations
 
 from collections.abc import Mapping
-
-from keepalive_py.dataclasses import dataclass, field
+from dataclasses import dataclass, field
 
 __all__ = ["Result", "Target"]
 

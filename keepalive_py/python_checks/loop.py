@@ -26,11 +26,11 @@ import sys
 import time
 from collections.abc import Callable
 from contextvars import Context, ContextVar
+from dataclasses import dataclass
 from functools import cache
 from typing import Any, Final, TypeVarTuple
 
 from keepalive_py.checkers.operations import ANYWHERE
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.probing.sockets import set_source

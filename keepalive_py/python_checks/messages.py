@@ -20,13 +20,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.checkers.called.common import CalledCheck, Function, Option, RunsAs
 from keepalive_py.checkers.operations import Source, source_of
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import SslFiles
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 
 __all__ = [

@@ -32,10 +32,10 @@ import os
 import signal
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.checkers.called.common import Function
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.printable import printable
 from keepalive_py.probing import Engine

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import stat
+from dataclasses import replace
 from functools import cache
 from typing import Final, TypeVar
 
@@ -24,7 +25,6 @@ from keepalive_py.config.language.source import MAX_FILE_BYTES
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.notify.script_check import map_values, replace_fields
 from keepalive_py.notify.security import ScriptPolicy, daemon_account, is_safe, missing_account
 from keepalive_py.python_checks.libraries import find_missing

@@ -20,13 +20,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keepalive_py.checkers.called.common import CalledCheck, Function, RunsAs
 from keepalive_py.checkers.operations import Call
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem

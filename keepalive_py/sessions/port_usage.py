@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Protocol
 from keepalive_py.sessions.model import Session, show_end
 from keepalive_py.sessions.proc import Services

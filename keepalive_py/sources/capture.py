@@ -8,11 +8,11 @@ Snapshots of the same texts have the same digest.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
 from keepalive_py.config.language.source import Source, SourceProblem
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sources.registered import TemplateInputs, is_pool_file
 from keepalive_py.text import decode_text, encode_text
 

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 import os
 import re
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.files import FileSystem
 
 __all__ = ["CONFIG_DIRECTORY", "CheckoutFiles", "is_installed", "is_lost_include"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Origin, Severity, Span
@@ -12,7 +13,6 @@ from keepalive_py.config.redact import has_secret
 from keepalive_py.config.secret import HIDDEN
 from keepalive_py.config.template_markers import KNOWN_KEYS_MARKER
 from keepalive_py.config.tools.render import SourceLines
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.text import encode_text

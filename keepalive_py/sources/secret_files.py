@@ -7,11 +7,11 @@ import contextlib
 import errno
 import os
 import stat
+from dataclasses import dataclass, field
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["SecretFile", "read_secret"]
 

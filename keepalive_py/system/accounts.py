@@ -5,8 +5,7 @@ from __future__ import annotations
 import grp
 import os
 import pwd
-
-from keepalive_py.dataclasses import dataclass
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

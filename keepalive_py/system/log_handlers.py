@@ -26,9 +26,9 @@ import stat
 import threading
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Protocol
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import disk, identity
 from keepalive_py.system.atomic_write import open_for_writing
 from keepalive_py.system.conditions import Condition, unwritten

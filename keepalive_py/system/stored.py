@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
-
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["DAMAGED", "NEWER", "Format", "Json", "Unreadable", "parse_each", "renamed", "typed"]
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import enum
 import io
 import os
@@ -23,14 +24,13 @@ import struct
 import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
 from logging import DEBUG
 from typing import Any, Final, cast
 
 import structlog
 from structlog.typing import EventDict
 
-from keepalive_py import dataclasses
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk, forked, identity, log, registry
 from keepalive_py.system.conditions import Condition, evidence_of, next_pause

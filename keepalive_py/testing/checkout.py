@@ -14,6 +14,7 @@ import json
 import os
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -21,7 +22,6 @@ from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import main_directory, node_of
 from keepalive_py.daemon.reload.rendering import render_limited
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles
 from keepalive_py.sources.paths import absolute_path
 from keepalive_py.sources.registered import TemplateInputs

@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -20,7 +21,6 @@ from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.model import Config, GlobalDefs, SslFiles
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.snmp.subagent import DEFAULT_SOCKET, parse_socket
 from keepalive_py.testing.checkout import Checkout

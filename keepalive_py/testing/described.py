@@ -9,6 +9,7 @@ from __future__ import annotations
 import ssl
 import tempfile
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -16,7 +17,6 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, parse_endpoint
 from keepalive_py.testing.application import Application, ApplicationServer, is_application
 from keepalive_py.testing.backends import (

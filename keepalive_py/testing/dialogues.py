@@ -7,9 +7,8 @@ from __future__ import annotations
 
 from asyncio import StreamReader, StreamWriter
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 from typing import Final, Protocol
-
-from keepalive_py.dataclasses import dataclass
 
 STATUS_TEXTS: Final = {
     200: "OK",

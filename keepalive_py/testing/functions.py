@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,7 +21,6 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import Reason as ReloadReason
 from keepalive_py.config.reasons import ReasonKind, reasons_of
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 from keepalive_py.probing import Engine
 from keepalive_py.python_checks.calling import call

@@ -14,6 +14,7 @@ import math
 import os
 import shlex
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
@@ -33,7 +34,6 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane

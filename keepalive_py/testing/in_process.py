@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from keepalive_py.component import Component
@@ -14,7 +15,6 @@ from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.runtime import DaemonRuntime
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.events import Event
 from keepalive_py.system.registry import ProblemRegistry
 from keepalive_py.system.state_directory import state_directory

@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+from dataclasses import replace
 from functools import partial
 
 from keepalive_py.checkers import REGISTRY
@@ -14,7 +15,6 @@ from keepalive_py.checkers import operations as op
 from keepalive_py.checkers.misc import MiscCheck, evaluate
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import RealServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.verdict import PASSED, Reason, Unknown
 from keepalive_py.net import Endpoint, parse_address

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection
+from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
 
 from keepalive_py.announcer.component import block_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import parse_address
 from keepalive_py.plan.desired import slots
 from keepalive_py.testing.spellings import UnknownName, canonical, service_name, spellings, unknown

@@ -6,10 +6,10 @@ import contextlib
 import os
 import tempfile
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
 from pathlib import Path
 
 from keepalive_py.daemon.options import Options
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import parse_address
 from keepalive_py.testing.backends import BackendChoice

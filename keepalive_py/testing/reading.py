@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.known_blocks import KnownBlocks
@@ -30,7 +31,6 @@ from keepalive_py.daemon.reload.loading import (
     without_disabled_parts,
 )
 from keepalive_py.daemon.reload.reload_checks import start_blocker
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.notify.script_check import ScriptChecker, replace_fields
 from keepalive_py.notify.security import ScriptPolicy, daemon_account

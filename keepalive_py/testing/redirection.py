@@ -20,6 +20,7 @@ Besides servers that the test passes in, there are two kinds of backend:
 from __future__ import annotations
 
 from collections.abc import Generator
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -33,7 +34,6 @@ from keepalive_py.checkers.toa import ToaCheck
 from keepalive_py.checkers.web.http import HttpCheckConfig
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.testing.backends import Backend, Backends, kit_speaks

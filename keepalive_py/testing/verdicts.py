@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.checkers.operations import Checker, Probe
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.messages.names import rs_name
 from keepalive_py.health.messages.spellings import service_name

@@ -9,11 +9,11 @@ import enum
 import errno
 import os
 from collections.abc import Collection
+from dataclasses import dataclass, field
 from typing import Final
 
 from keepalive_py.checkers.file import MAX_LINE_LENGTH, misreading
 from keepalive_py.config.blocks.track_file import TrackFile
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sources.path_entries import DirectoryEntry, path_entries
 from keepalive_py.system.atomic_write import open_for_writing
 from keepalive_py.track_file.inotify import Inotify

@@ -15,6 +15,7 @@ is its IPv6 counterpart, the unsolicited neighbour advertisement. A virtual addr
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
 from types import MappingProxyType
 from typing import Final, Protocol
 
@@ -22,7 +23,6 @@ from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.blocks.vrrp.rules import VirtualRule
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Family
 
 NOT_RENAMED: Final[Mapping[str, str]] = MappingProxyType({})

@@ -22,13 +22,13 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.control.event_log import EventLog
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.node.component import Node

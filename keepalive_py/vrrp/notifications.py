@@ -13,13 +13,13 @@ from __future__ import annotations
 import contextlib
 import os
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.common import StateKeywords
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.config.vrrp_consistency import first_set
-from keepalive_py.dataclasses import replace
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.script_needs import with_rights_remedy
 from keepalive_py.probing.children import Launcher

@@ -6,7 +6,8 @@ the VRRP process.
 
 from __future__ import annotations
 
-from keepalive_py.dataclasses import dataclass
+from dataclasses import dataclass
+
 from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.protocol.settings import RouterSettings
 

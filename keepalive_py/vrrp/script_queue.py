@@ -22,10 +22,10 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from typing import Final
 
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.notify.script_failures import version_of
 from keepalive_py.notify.scripts import HELD_UP_RETRY, START_POLL_INTERVAL, LaunchFailed, Running
 from keepalive_py.system import log

@@ -6,11 +6,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.config.blocks.vrrp.authentication import HmacAuthentication, decode_key
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.blocks.vrrp.rules import number_rules

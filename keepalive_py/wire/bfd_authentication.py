@@ -10,10 +10,10 @@ import hashlib
 import hmac
 import struct
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.blocks.bfd_instance import Authentication
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.wire.bfd import AUTHENTICATED, PACKET
 

@@ -17,12 +17,12 @@ Standards: tools/dpvs-agent/dpvs-agent-api.yaml of iqiyi/dpvs (base path /v2).
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Forwarding, SchedulerFlag, Tunnel
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs.ipvs import Foreign, Inexpressible, OutOfRange
 from keepalive_py.net import Address, Endpoint, Family, Protocol, family_of, parse_address

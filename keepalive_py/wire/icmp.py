@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Family
 
 __all__ = ["HEADER", "REPLY", "Echo", "checksum", "echo_encoder", "parse_echo"]

@@ -6,9 +6,9 @@ A reply may have several lines, `220-` up to the last one, `220 `. It may arrive
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import WireError
 from keepalive_py.text import encode_text
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 import enum
 import struct
 from collections.abc import Collection
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Endpoint
 from keepalive_py.wire.icmp import checksum as internet_checksum
 from keepalive_py.wire.toa import pad

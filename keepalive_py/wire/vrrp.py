@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import hmac
 import struct
+from dataclasses import dataclass
 from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.net import Address
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import hmac
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.net import Address
 

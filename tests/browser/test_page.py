@@ -6,6 +6,7 @@ import json
 import re
 import socket
 import time
+from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,6 @@ from keepalive_py.cluster.versions import Version
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.control.http.tcp_listener import TcpListener
 from keepalive_py.daemon.status import overview
-from keepalive_py.dataclasses import asdict
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,6 @@ from until import until
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.dataclasses import replace
 
 PASSWORD = "secret"
 

@@ -6,6 +6,7 @@ import json
 import socket
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -15,7 +16,6 @@ from until import until
 
 from keepalive_py.cluster import registrations
 from keepalive_py.daemon.reload.history import load_at_start
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.health.decision import shown

@@ -8,6 +8,7 @@ import re
 import socket
 import time
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
@@ -20,7 +21,6 @@ from keepalive_py.cluster import gateway
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.trial.trial import NodeTrial
-from keepalive_py.dataclasses import replace
 
 SETTLE_TIME = 0.3  # seconds
 A, B = "10.0.0.1:80", "10.0.0.2:80"

@@ -22,6 +22,7 @@ import sys
 import tempfile
 import warnings
 from collections import Counter
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
@@ -31,7 +32,6 @@ from keepalive_py.cli import ctl
 from keepalive_py.config.secret import Secret
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load, read
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.testing import VirtualClock, run_daemon
 from lab.reloads.cases import CASES, KEYWORDS

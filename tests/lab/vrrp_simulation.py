@@ -12,6 +12,7 @@ import json
 import sys
 from collections import deque
 from contextlib import closing
+from dataclasses import replace
 from ipaddress import ip_address
 from random import Random
 from unittest.mock import patch
@@ -21,7 +22,6 @@ from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.blocks.vrrp.tracking import TrackedName
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressEntry
 from keepalive_py.kernel.interface_table import address_key_of
 from keepalive_py.system import log

@@ -7,6 +7,7 @@ import os
 import socket
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 
@@ -20,7 +21,6 @@ from keepalive_py.config.blocks.vrrp.rules import RuleLine
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.reload_checks import validate_reload
-from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.net import Family
 from keepalive_py.vrrp.actions import InstanceStateLost, LinkChanged

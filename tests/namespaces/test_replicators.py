@@ -10,6 +10,7 @@ import select
 import socket
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from unittest.mock import Mock
@@ -17,7 +18,6 @@ from unittest.mock import Mock
 import pytest
 
 from keepalive_py.config.blocks.session_replication import PORT
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.session_rules import unknown_packets
 from keepalive_py.kernel.codecs import conntrack_changes as changes
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import ast
-import copy
 import dataclasses
 import enum
 import importlib
@@ -163,9 +162,6 @@ def names_of(part):
 
 def parameter_names(name, function):
     """Yield `f(x=)` for each keyword that is accepted, and `f(N)` for each number of positional arguments."""
-    if dataclasses.is_dataclass(function):  # those of keepalive_py.dataclasses have no signature
-        members = [(each.name, each.type, copy.copy(each)) for each in dataclasses.fields(function)]
-        function = dataclasses.make_dataclass(name, members)
     parameters = [each for each in inspect.signature(function).parameters.values() if each.name != "self"]
     if inspect.iscoroutinefunction(inspect.unwrap(function)):
         yield f"python await {name}"

@@ -17,7 +17,7 @@ MAP = PACKAGE.parent / "docs" / "architecture.md"
 
 LAYERS = {
     "pure": {
-        "__init__", "dataclasses", "errors", "net", "printable", "text", "problem",
+        "__init__", "errors", "net", "printable", "text", "problem",
         "shapes",
         "kernel_resources", "config", "health", "plan", "ecmp", "wire", "kernel.codecs",
     },

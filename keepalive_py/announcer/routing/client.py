@@ -11,12 +11,12 @@ import asyncio
 import json
 import re
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import ip_address, ip_network
 from typing import Any, ClassVar, Final, TypeVar
 
 from keepalive_py.config.blocks.bgp_announcer import Network
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Address
 from keepalive_py.system import subprocesses

@@ -11,6 +11,7 @@ import abc
 import asyncio
 import sys
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import ClassVar, Final
 
@@ -18,7 +19,6 @@ from keepalive_py.announcer.routing.client import Route, RoutingDaemonError, rou
 from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.config.blocks.bgp_attributes import RouteAttributes
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address

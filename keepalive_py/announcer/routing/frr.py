@@ -14,6 +14,7 @@ import asyncio
 import json
 import re
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -38,7 +39,6 @@ from keepalive_py.announcer.routing.client import (
     parse_in_thread,
     parse_route,
 )
-from keepalive_py.dataclasses import replace
 from keepalive_py.system.unix_sockets import connect_unix
 from keepalive_py.text import encode_text
 

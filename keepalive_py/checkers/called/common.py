@@ -11,6 +11,7 @@ The parser calls `on_finish` at the end of a check's block. There `draft.refuse`
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from keepalive_py.checkers.operations import Call, Checker, Probe, StartTls
@@ -19,7 +20,6 @@ from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword, keywords_of
 from keepalive_py.config.schema.value_types import Account, Seconds, Text
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
 
 __all__ = ["CalledCheck", "DatabaseCheck", "Function", "LoginCheck", "Option", "RunsAs", "create_checker"]

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.called.common import LoginCheck, create_checker
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Switch, Text
-from keepalive_py.dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.called.common import DatabaseCheck, create_checker
 from keepalive_py.config.schema.declarations import keyword
 from keepalive_py.config.schema.value_types import Choice
-from keepalive_py.dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

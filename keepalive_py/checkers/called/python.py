@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.called.common import CalledCheck, Function, Option, create_checker
@@ -21,7 +22,6 @@ from keepalive_py.config.schema.declarations import (
 )
 from keepalive_py.config.schema.value_types import Text, words_of
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import dataclass
 
 # /absolute/path.py:function or package.module:function
 FUNCTION: Final = re.compile(r"(/[^\0]+\.py|[^\W\d]\w*(\.[^\W\d]\w*)*(?<!\.py)):[^\W\d]\w*")

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, OnMissingValue, keyword
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["header_keyword"]
 

@@ -22,10 +22,10 @@ import codecs
 import re
 import time
 import warnings
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.text import decode_text, encode_text
 
 FLAGS: Final = {"caseless": "IGNORECASE", "dotall": "DOTALL", "multiline": "MULTILINE", "extended": "VERBOSE"}

@@ -7,6 +7,7 @@ the handshake, to sending the request, and to reading the response.
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import REMAINING, Checker, StartTls
@@ -22,7 +23,6 @@ from keepalive_py.checkers.web.http import (
 )
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import Block, HostFile, Switch
-from keepalive_py.dataclasses import dataclass
 
 PORT: Final = re.compile(r":[0-9]*\Z")
 

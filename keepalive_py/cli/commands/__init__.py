@@ -18,9 +18,9 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass
 
 from keepalive_py.cli.output import clear_screen
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.text import as_utf8
 
 MIN_WATCH_INTERVAL = 0.2  # seconds

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.report import Finding, Report, first_cause
 from keepalive_py.net import Endpoint
 from keepalive_py.problem import Problem, Severity, server_in

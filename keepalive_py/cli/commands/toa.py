@@ -10,6 +10,7 @@ completes a module's settings with defaults, and `inspect` reads its state on th
 from __future__ import annotations
 
 import argparse
+import dataclasses
 import os
 import shlex
 import sys
@@ -17,7 +18,6 @@ from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
-from keepalive_py import dataclasses
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.client_address import persistence

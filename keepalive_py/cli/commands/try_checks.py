@@ -7,6 +7,7 @@ import asyncio
 import os
 import sys
 from collections import defaultdict
+from dataclasses import replace
 from typing import Any
 
 import structlog
@@ -21,7 +22,6 @@ from keepalive_py.cli.terminal import format_milliseconds
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.messages.names import rs_name, vs_label
 from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint

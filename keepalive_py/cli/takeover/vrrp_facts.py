@@ -13,13 +13,13 @@ import re
 import signal
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.cli import options as command_line
 from keepalive_py.cli.takeover.programs import Running, handles_signal, wait_until
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.paths import paths
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
 

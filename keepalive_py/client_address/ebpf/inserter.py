@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import struct
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeVar
 
 from keepalive_py.client_address.component import block_of
@@ -23,7 +24,6 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import ToaInsert
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import TOA_INSERT, Capabilities
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.bpf import filters, programs

@@ -16,9 +16,8 @@ overtake a later command. For example, an override set at 10:00 has the rank (10
 from __future__ import annotations
 
 import enum
+from dataclasses import dataclass
 from typing import Final
-
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["RETENTION", "Action", "Decision", "Mutation", "Stored", "decide", "successor"]
 

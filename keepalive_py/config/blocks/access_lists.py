@@ -12,6 +12,7 @@ A `Kind` parses a line into a value, and writes it back. A `Draft` is the block 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
@@ -20,7 +21,6 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
 from keepalive_py.config.schema.value_types import Flag, Lines, Report, Word, first_argument, words_of
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import AddressRange, parse_address
 
 ALLOW: Final = "allow_address_group"

@@ -11,6 +11,7 @@ from __future__ import annotations
 import enum
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.track_file import WeightLine
@@ -36,7 +37,6 @@ from keepalive_py.config.schema.value_types import (
     words_of,
 )
 from keepalive_py.config.secret import HIDDEN, Secret
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, family_of
 
 NAME_LIMIT: Final = 31

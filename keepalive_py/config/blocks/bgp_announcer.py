@@ -27,6 +27,7 @@ far, and `head` is the argument before the brace. `draft.refuse` drops the block
 from __future__ import annotations
 
 import enum
+from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from typing import Final
 
@@ -52,7 +53,6 @@ from keepalive_py.config.schema.value_types import (
     first_argument,
     words_of,
 )
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Protocol, family_of
 
 __all__ = [

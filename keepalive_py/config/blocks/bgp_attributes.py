@@ -5,12 +5,12 @@ The *feed* is the command `keepalive-ctl announcer feed`, which passes the addre
 
 from __future__ import annotations
 
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind
 from keepalive_py.config.schema.value_types import first_argument
-from keepalive_py.dataclasses import dataclass, replace
 
 __all__ = [
     "MAX_NUMBER",

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
@@ -47,7 +48,6 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Switch,
 )
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Endpoint, family_of
 
 if TYPE_CHECKING:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -25,7 +26,6 @@ from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
 from keepalive_py.config.schema.value_types import HostFile, Integer, Seconds, Text, first_argument
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import parse_address
 
 __all__ = ["Cluster", "cluster_of", "is_loopback"]

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_network
 from typing import Final, NamedTuple
 
@@ -23,7 +24,6 @@ from keepalive_py.config.blocks.real_server import RealServer
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, extra_keyword, keyword
 from keepalive_py.config.schema.value_types import Block, Integer, Seconds, first_argument, literal_address
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Endpoint, Family, family_of
 from keepalive_py.text import encode_text
 

@@ -9,6 +9,7 @@ that messages show. The parser warns if more than WORDS words follow the keyword
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, IPv6Network, ip_interface, ip_network
 from typing import Final
 
@@ -23,7 +24,6 @@ from keepalive_py.config.schema.value_types import (
     Word,
     first_argument,
 )
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, parse_address
 
 __all__ = ["CONTROL_SOCKET", "DEFAULT_AGENT", "DpvsAddress", "DpvsAgent", "DpvsRoute"]

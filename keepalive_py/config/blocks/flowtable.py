@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import keyword
 from keepalive_py.config.schema.value_types import Interface
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["Flowtable", "flowtable_of"]
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.check import DELAY, INTERVAL, TIMEOUT, CheckConfig, CheckContext, build_check
@@ -46,7 +47,6 @@ from keepalive_py.config.schema.value_types import (
     first_address,
     read_address,
 )
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, Family
 
 __all__ = ["CHECK_DEFAULTS", "INHERITED", "REGISTERED", "Departure", "RealServer", "ServerHead", "read_port"]

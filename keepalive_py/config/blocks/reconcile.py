@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import keyword
 from keepalive_py.config.schema.value_types import Choice, Seconds
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["DriftPolicy", "ForeignPolicy", "Reconcile", "reconcile_of"]
 

@@ -18,13 +18,13 @@ The block can be the same on each node: a node finds itself by its own address. 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import Network, PrefixKind
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import HostFile, Integer, IpAddress, Seconds
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address
 
 __all__ = ["LOCAL_INTERFACE", "SessionReplication", "session_replication_of"]

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.schema.declarations import OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import HostFile, Text
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import dataclass, field
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,6 +52,7 @@ from __future__ import annotations
 
 import enum
 import re
+from dataclasses import dataclass, field
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import Network, PrefixKind
@@ -70,7 +71,6 @@ from keepalive_py.config.schema.value_types import (
     literal_address,
     words_of,
 )
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint
 
 __all__ = ["LAYOUT_NAMES", "Parameter", "Source", "SourceKind", "Toa", "ToaInsert", "ToaModule"]

@@ -10,6 +10,7 @@ reported, and the parser then stores its substitute `used`, or else ignores the 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.language.diagnostics import Span
@@ -27,7 +28,6 @@ from keepalive_py.config.schema.declarations import (
     used_as,
 )
 from keepalive_py.config.schema.value_types import Integer, Text
-from keepalive_py.dataclasses import dataclass, field
 
 WEIGHT_LIMIT: Final = 254
 

@@ -11,6 +11,7 @@ that for the whole line. The parser warns of the words that `extra_words` return
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address
 from typing import Any, Final
 
@@ -19,7 +20,6 @@ from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, used_as
 from keepalive_py.config.schema.value_types import UINT32, Integer, Lines, Report, Word, literal_address
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Address, AddressRange, Family
 
 __all__ = [

@@ -7,13 +7,13 @@ the path that the packets of clients take (`ServicePath`).
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, ServicePath
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.schema.declarations import Draft, keyword
 from keepalive_py.config.schema.value_types import Switch
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address, Endpoint, Protocol, family_of
 
 if TYPE_CHECKING:

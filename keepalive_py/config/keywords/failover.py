@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, fields
 from typing import Final
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.config.blocks.real_server import RealServer, ServerHead
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, extra_keyword, keyword
 from keepalive_py.config.schema.value_types import Block, Integer, Script, ScriptLine
-from keepalive_py.dataclasses import dataclass, fields
 
 __all__ = ["BACKUP_SERVER", "FailoverKeywords", "check_failover"]
 

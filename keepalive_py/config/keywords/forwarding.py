@@ -6,12 +6,12 @@ Syntax: NAT | DR | TUN | FNAT [type ipip|gue|gre] [port N] [nocsum|csum|remcsum]
 from __future__ import annotations
 
 import enum
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, MissingValue
 from keepalive_py.config.schema.value_types import Integer
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Forwarding", "Method", "MethodKind", "Tunnel", "TunnelChecksum", "TunnelType", "split_method"]
 

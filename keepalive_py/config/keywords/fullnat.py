@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
@@ -25,7 +26,6 @@ from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
 from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Interface, Word
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address, Family, family_of
 
 __all__ = [

@@ -7,12 +7,12 @@ All are off by default, so that the daemon behaves like keepalived. The modules 
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, extra_keyword, keyword
 from keepalive_py.config.schema.value_types import Integer, Seconds, first_argument
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["COUNT_DEFAULTS", "FALL", "RISE", "Failures", "GuardKeywords", "Percentage"]
 

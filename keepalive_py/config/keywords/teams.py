@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, keyword
 from keepalive_py.config.schema.value_types import Integer, Word
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Protocol
 
 # A name has at least one letter, and no blanks, colons or brackets. So it cannot be mistaken for an address

@@ -13,6 +13,7 @@ They are declared so that a file written for keepalived loads, and `-t` gives th
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.language.lines import LogicalLine
@@ -24,7 +25,6 @@ from keepalive_py.config.schema.declarations import (
     extra_keyword,
 )
 from keepalive_py.config.schema.value_types import UINT32, Integer, Switch
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["NO_EFFECT_GLOBALS", "UNSUPPORTED_GLOBALS"]
 

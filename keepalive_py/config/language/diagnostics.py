@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, field, replace
 
 from keepalive_py.config.language.harmless import HARMLESS
-from keepalive_py.dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,11 +15,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from dataclasses import dataclass
 from itertools import repeat
 
 from keepalive_py.config.language.diagnostics import Origin, Span
 from keepalive_py.config.language.lines import LogicalLine, Word
-from keepalive_py.dataclasses import dataclass
 
 __all__ = [
     "BLANKS",

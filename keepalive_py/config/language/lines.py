@@ -8,8 +8,9 @@ which keyword opens a block.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from keepalive_py.config.language.diagnostics import Span
-from keepalive_py.dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,10 +8,10 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from posixpath import normpath
 from typing import Final, Protocol
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.text import encode_text
 
 __all__ = ["MAX_FILE_BYTES", "Documents", "Source", "SourceProblem", "directory_of", "join", "matching_paths"]

@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from keepalive_py.config.language.lexer import Text
-from keepalive_py.dataclasses import dataclass
 
 __all__ = [
     "Definition",

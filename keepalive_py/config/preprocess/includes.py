@@ -9,10 +9,10 @@ from __future__ import annotations
 import enum
 import re
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from itertools import islice
 
 from keepalive_py.config.language.source import Source, directory_of, join
-from keepalive_py.dataclasses import dataclass
 
 __all__ = [
     "Include",

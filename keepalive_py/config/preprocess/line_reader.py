@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
 from functools import lru_cache
 from itertools import islice
 from operator import itemgetter
@@ -51,7 +52,6 @@ from keepalive_py.config.preprocess.expander import Expander
 from keepalive_py.config.preprocess.includes import IncludeCheck, IncludeLevel, parse_include
 from keepalive_py.config.preprocess.physical_lines import PhysicalLines
 from keepalive_py.config.preprocess.reading_stack import IncludedFiles, OpenFile, ReadingStack
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = [
     "IncludeCheck",

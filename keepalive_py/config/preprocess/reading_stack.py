@@ -7,11 +7,11 @@ The explicit stack replaces recursion, so no configuration can overflow the inte
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
 
 from keepalive_py.config.language.diagnostics import Origin, Span
 from keepalive_py.config.language.lexer import PhysicalLine, Text
 from keepalive_py.config.preprocess.includes import IncludeCheck
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["MAX_NESTING", "IncludedFiles", "ExpandedLines", "OpenFile", "ReadingStack"]
 

@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-
-from keepalive_py.dataclasses import dataclass
+from dataclasses import dataclass
 
 __all__ = ["MAX_VALUES", "BadSequence", "Sequence", "is_sequence", "parse_sequence"]
 

@@ -67,16 +67,16 @@ Frozen dataclasses with slots cannot call `super()` without arguments: write
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 import enum
 from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, ClassVar, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, ExitClass, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.secret import HIDDEN, Secret
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = [
     "OnDuplicate",

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import enum
 import re
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from keepalive_py.config.language.lines import LogicalLine
@@ -26,7 +27,6 @@ from keepalive_py.config.schema.declarations import (
     used_as,
 )
 from keepalive_py.config.schema.value_types import Integer, Interface, first_argument, read_address, words_of
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address
 
 __all__ = [

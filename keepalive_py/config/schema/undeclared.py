@@ -21,8 +21,8 @@ IGNORED_KEYWORDS: Final = {
     },
 }
 
-# Earlier names of our own keywords, with their successors. Users' files, saved generations and the versions in
-# etcd still have them.
+# Earlier names of our own keywords, with their successors. Users' files, saved generations and the versions
+# in etcd still have them.
 RENAMED_KEYWORDS: Final = {
     "bgp_announcer": {
         "rise": "announce_after",

@@ -12,12 +12,13 @@ further top-level blocks, such as `bgp_announcer`.
 
 from __future__ import annotations
 
+import dataclasses
 import enum
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import cache
 from typing import Any, NamedTuple
 
-from keepalive_py import dataclasses
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessList
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.blocks.virtual_server import ServiceHead
@@ -27,7 +28,6 @@ from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import Kind, keywords_of
 from keepalive_py.config.schema.value_types import Block, Lines, Script, StatusCodes
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Family
 
 __all__ = ["Change", "ChangeKind", "diff", "service_name", "service_title", "shown", "stored_name"]

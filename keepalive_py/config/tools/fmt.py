@@ -21,10 +21,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 
 from keepalive_py.config.language.lexer import BLANKS, PLAIN, Text, cuts_word, uncomment
 from keepalive_py.config.preprocess.physical_lines import MAX_LINE_LENGTH
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.text import encode_text
 
 __all__ = ["format_text"]

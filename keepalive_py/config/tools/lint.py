@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
@@ -25,7 +26,6 @@ from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.vrrp_trackers import WEIGHT_ADVICE, effective_trackers
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address, Protocol
 
 __all__ = ["RULES", "lint", "lint_across_services", "lint_service", "notes"]

@@ -10,17 +10,17 @@ field that it sets, and its `kind` is a `Block` if it opens an inner block.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from keepalive_py import dataclasses
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.model import RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import Draft, Keyword, keywords_of
 from keepalive_py.config.schema.value_types import Block
 from keepalive_py.config.tools.diff import service_title, shown
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["Setting", "SettingSources", "explained"]
 

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import unicodedata
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.config.redact import has_secret
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.text import decode_text
 
 __all__ = ["SourceLines", "as_json", "render_text"]

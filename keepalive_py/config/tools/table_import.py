@@ -15,11 +15,11 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable
+from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
 from keepalive_py.config.language.characters import misleading_characters
 from keepalive_py.config.language.diagnostics import Diagnostic, Origin, Severity, Span
-from keepalive_py.dataclasses import dataclass, field, replace
 
 __all__ = ["Found", "Real", "from_ipvsadm", "text_of"]
 

@@ -10,10 +10,10 @@ Each block of the model is a dataclass, and `keywords_of` lists its `Keyword` de
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig, inherit
 from keepalive_py.config.blocks.dns_pool import DnsPool

@@ -7,9 +7,9 @@ import os
 import pwd
 import socket
 import struct
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.printable import printable
 from keepalive_py.system import disk
 

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.control.http.errors import ApiError, bad_request
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.printable import printable
 
 TYPES: Final[Mapping[str, tuple[type, ...]]] = {

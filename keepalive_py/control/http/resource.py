@@ -8,13 +8,13 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.caller import Caller, Role, Scope
 from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.fields import Field
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.text import as_utf8
 
 JSON_TYPE: Final = "application/json"

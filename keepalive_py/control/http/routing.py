@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.control.http.caller import Caller, Role, Scope
 from keepalive_py.control.http.errors import ApiError, out_of_scope
 from keepalive_py.control.http.resource import Resource
-from keepalive_py.dataclasses import dataclass
 
 SEGMENT: Final = "[A-Za-z0-9_-][A-Za-z0-9._-]*"  # of a path, where the declared path has {NAME}
 MAX_SHOWN_PATH: Final = 80  # characters

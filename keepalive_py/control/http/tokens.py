@@ -16,6 +16,7 @@ import errno
 import hashlib
 import hmac
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from typing import Final, cast
 
 from keepalive_py.config.blocks.control import ControlApi
@@ -24,7 +25,6 @@ from keepalive_py.config.language.characters import clean_text, misleading_chara
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.control.http.caller import Caller, Role
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.sources.secret_files import read_secret
 from keepalive_py.text import encode_text
 

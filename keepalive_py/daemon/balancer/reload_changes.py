@@ -8,11 +8,11 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final
 
-from keepalive_py import dataclasses
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.health.messages.names import rs_name, vs_key
 from keepalive_py.health.reload import identity

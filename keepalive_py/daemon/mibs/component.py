@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Hashable, Iterable, Sequence
+from dataclasses import replace
 from typing import ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
@@ -29,7 +30,6 @@ from keepalive_py.daemon.mibs.vrrp_objects import PREEMPT, PRIORITY, vrrp_column
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.requests import OverrideRequests
 from keepalive_py.daemon.status.context import SnapshotContext
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keepalive_py.config.blocks.bfd_instance import BfdInstance, BfdKey, find_password_mistake
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.preprocess.includes import escaped
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.sources.secret_files import read_secret
 from keepalive_py.system import disk

@@ -8,12 +8,12 @@ Commands that test or edit a configuration before it is installed read a checkou
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from typing import TypeVar
 
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.notify.script_check import map_checks, replace_fields
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles, is_installed, is_lost_include
 

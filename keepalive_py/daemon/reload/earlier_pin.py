@@ -8,11 +8,11 @@ this digest. `history` calls it at the start.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.daemon.reload.generations import DIRECTORY, Generations
 from keepalive_py.daemon.reload.holds import Hold, Holds, State
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.rendered import is_bundled
 from keepalive_py.system.stored import Format, Json, typed

@@ -11,10 +11,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from keepalive_py.daemon.reload.kept_lists import NO_LISTS, KeptLists
-from keepalive_py.dataclasses import asdict, dataclass, replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, renamed

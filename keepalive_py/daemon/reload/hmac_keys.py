@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from keepalive_py.config.blocks.vrrp.authentication import (
     NO_ACTIVE_KEY,
@@ -14,7 +15,6 @@ from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.secret import Secret
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.secret_files import SecretFile, read_secret
 from keepalive_py.system import disk
 from keepalive_py.text import decode_text

@@ -11,12 +11,12 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import pwd
 import socket
 from collections.abc import Iterable, Iterator
 
-from keepalive_py import dataclasses
 from keepalive_py.config.blocks.vrrp.used_interfaces import used_interfaces
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span

@@ -20,6 +20,7 @@ with SUFFIX, so the dataplanes and trials treat them like any other list.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.access_lists import UNREAD, AccessList
@@ -28,7 +29,6 @@ from keepalive_py.config.language.source import SourceProblem, matching_paths
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.side_file import UnmatchedBlock
 from keepalive_py.config.tools.diff import stored_name
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import AddressRange, parse_address
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.stored import Json, typed

@@ -23,13 +23,14 @@ A checkout is a directory that stands for /etc/keepalived, such as a clone of th
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
-from keepalive_py import dataclasses
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import SIDE_FILE, Loaded, scripts_of
 from keepalive_py.config.build import load as load_config
@@ -57,7 +58,6 @@ from keepalive_py.daemon.reload.host_lookups import (
 )
 from keepalive_py.daemon.reload.kept_lists import NO_LISTS, KeptLists, last_lists
 from keepalive_py.daemon.reload.only_checks import only_checks
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.notify.script_check import ScriptChecker
 from keepalive_py.notify.security import NO_SCRIPT, ScriptPolicy
 from keepalive_py.problem import Problem

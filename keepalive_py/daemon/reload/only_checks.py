@@ -12,10 +12,10 @@ from __future__ import annotations
 
 import os
 import pwd
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.model import CheckConfig, Config, GlobalDefs, VirtualServer
-from keepalive_py.dataclasses import replace
 from keepalive_py.notify.script_check import map_checks, replace_fields
 
 __all__ = ["only_checks"]

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection
+from dataclasses import replace
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
@@ -20,7 +21,6 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
 from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.daemon.reload.rendering import render_limited
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.registered import PoolTexts, TemplateInputs, is_pool_file
 from keepalive_py.system import log

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 from typing import Any
 
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.preview import MAX_SHOWN
 from keepalive_py.daemon.reload.reload_checks import Validation
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["RejectedReload"]
 

@@ -27,6 +27,7 @@ other files. A *generation* is a saved configuration that has run before.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Final
 
@@ -49,7 +50,6 @@ from keepalive_py.daemon.reload.kept_lists import KEPT_REMEDY
 from keepalive_py.daemon.reload.lenience import Lenience, tracked_scripts
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.system import log
 
 __all__ = [

@@ -12,13 +12,13 @@ import os
 import re
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.problem import Problem
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk, log

@@ -7,9 +7,9 @@ for each virtual server.
 from __future__ import annotations
 
 from collections.abc import Hashable
+from dataclasses import dataclass
 
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Removals", "removals"]
 

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.dataclasses import replace
 
 __all__ = ["RunningConfig"]
 

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Final
 
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.components import Components
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.interface import ServiceCounters
 from keepalive_py.plan.table import ServiceKey
 

@@ -6,13 +6,13 @@ rows of `snapshot.virtual_server`: a `row` is the API's JSON object for a servic
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import resource
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from keepalive_py import dataclasses
 from keepalive_py.checkers.misc import MiscCheck, exit_status_of
 from keepalive_py.checkers.web.http import HttpCheckConfig
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig

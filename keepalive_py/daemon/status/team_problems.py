@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.problem import MAX_OF_A_KIND, Problem, merged, service_in
 
 ADDRESS_KINDS: Final = ("address_withheld", "address_damped")

@@ -25,6 +25,7 @@ If the evidence is wrong, a good change has to be tried again, or allowed by `ex
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.daemon.trial.address_rules import (
@@ -43,7 +44,6 @@ from keepalive_py.daemon.trial.service_rules import (
     newly_depends_on_retained,
 )
 from keepalive_py.daemon.trial.views import NodeView, ServiceView
-from keepalive_py.dataclasses import replace
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem, Severity, merged, service_in
 

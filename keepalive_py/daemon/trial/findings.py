@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keepalive_py.daemon.trial.views import MAX_COUNTED, ServiceView
-from keepalive_py.dataclasses import replace
 from keepalive_py.problem import Problem, Severity
 
 

@@ -8,6 +8,7 @@ server of one service: (key of the service, endpoint).
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import NamedTuple
 
 from keepalive_py.config.blocks.real_server import Departure
@@ -15,7 +16,6 @@ from keepalive_py.config.model import VirtualServer
 from keepalive_py.daemon.trial.services import ConfiguredServer, ConfiguredServices
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.views import Counts, ServerView, ServiceView
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.diagnosis.server_probes import ProbeResult
 from keepalive_py.health.decision import tier_of

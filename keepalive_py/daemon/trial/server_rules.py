@@ -18,12 +18,12 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.trial.findings import critical, unverified
 from keepalive_py.daemon.trial.views import ServerPath, ServerView, ServiceView
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem

@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.daemon.trial.views import ServerPath
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.services import Server, Service, services_of
 from keepalive_py.kernel.codecs.conntrack import Flow
 from keepalive_py.net import Address, Endpoint

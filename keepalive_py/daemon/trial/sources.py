@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -19,7 +20,6 @@ from keepalive_py.cluster.membership import PREFIX
 from keepalive_py.cluster.position import REPAIR_KEY
 from keepalive_py.config.blocks.cluster import Cluster, cluster_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint
 from keepalive_py.pools.dns.answers import Answer, LookupFailed, Question, question_of
 from keepalive_py.pools.members import pools_of

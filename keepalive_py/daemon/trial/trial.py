@@ -25,6 +25,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
@@ -41,7 +42,6 @@ from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffect
 from keepalive_py.daemon.trial.sources import ChangedSources, LookUp, OpenGateway
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.views import Counts, NodeView
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.net import Address

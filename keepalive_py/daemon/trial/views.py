@@ -7,10 +7,10 @@ and after the change, and `evaluation` compares them.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import CheckConfig, Forwarding, Tunnel
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.node.addresses import HeldAddress
 from keepalive_py.plan.table import ServiceKey

@@ -23,11 +23,11 @@ from __future__ import annotations
 import hashlib
 from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.access_lists import AccessList
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import OPEN, Policy, joined, spans
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nft_objects as objects

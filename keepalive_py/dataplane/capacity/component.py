@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -26,7 +27,6 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capacity import eviction, kernel, problems
 from keepalive_py.dataplane.capacity.counts import Counts, Scan, describe_service
 from keepalive_py.dataplane.capacity.entries import (

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.capacity.entries import Entry, Kind, PortRange, Service
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.model import show_end

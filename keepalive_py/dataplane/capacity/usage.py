@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections import deque
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sessions.port_usage import AddressUsage
 
 CONNTRACK: Final = "conntrack"

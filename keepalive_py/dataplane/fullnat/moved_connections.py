@@ -7,8 +7,9 @@ those of IPVS.
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keepalive_py.config.model import Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.flows import ConnectionCounts
 from keepalive_py.dataplane.interface import ServiceCounters
 from keepalive_py.plan.table import ServiceKey, Table

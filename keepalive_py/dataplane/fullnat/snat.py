@@ -28,11 +28,11 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.flows import ConnectionCounts
 from keepalive_py.dataplane.fullnat.moved_connections import recounted
 from keepalive_py.dataplane.fullnat.older_flows import OlderFlows

@@ -19,6 +19,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.component import Component
@@ -26,7 +27,6 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.reasons import Reason, ReasonKind
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import LIMITS, SYNC_DAEMON, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.limits import rules, ruleset

@@ -14,6 +14,7 @@ import asyncio
 import socket
 from collections import defaultdict
 from collections.abc import Iterator
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -21,7 +22,6 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.flowtable import Flowtable, flowtable_of
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import FLOWTABLE, SPLIT_PERSISTENCE, Capabilities, splits_persistence
 from keepalive_py.dataplane.nftables import flowtable
 from keepalive_py.dataplane.nftables.saved_flowtable import find_saved

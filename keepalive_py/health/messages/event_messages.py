@@ -12,10 +12,10 @@ table. A service is withdrawn when all its servers are. A `quiet` event has noti
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.model import GlobalDefs, Script
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.events import (
     AttemptFailed,
     CheckArmed,

@@ -16,10 +16,10 @@ import os
 import resource
 import struct
 from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple, TypedDict
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.bpf import syscall
 from keepalive_py.kernel.bpf.syscall import Map

@@ -15,11 +15,11 @@ import secrets
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from struct import Struct
 from typing import Final
 
 from keepalive_py.checkers.operations import ProbeFailed, SendSyn, Source
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Reason
 from keepalive_py.kernel.raw_tcp import attach, to_port
 from keepalive_py.net import Address, Endpoint, family_of, parse_address

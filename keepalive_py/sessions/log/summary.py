@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from array import array
 from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
 from statistics import median
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sessions.log.endings import BY_PACKET, Ended, Ending
 from keepalive_py.sessions.model import NAMES, show_end
 from keepalive_py.sessions.owners import Path, path_of

@@ -18,6 +18,7 @@ import contextlib
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import asdict, replace
 from ipaddress import ip_network
 from typing import Any, Final, NamedTuple
 
@@ -29,7 +30,6 @@ from keepalive_py.config.keywords.forwarding import TRANSLATED
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
-from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.kernel.nft_table import NamedTable, has_table

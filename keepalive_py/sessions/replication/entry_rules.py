@@ -26,10 +26,10 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import (
     FiveTuple,

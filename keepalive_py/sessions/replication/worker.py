@@ -20,11 +20,11 @@ import contextlib
 import gc
 import sys
 from collections.abc import Callable, Collection
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
 from keepalive_py.config.blocks.session_replication import PORT
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.codecs.conntrack_changes import extract_client_tuples, select_destinations

@@ -18,10 +18,10 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import WireError
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log

@@ -12,11 +12,11 @@ import contextlib
 import socket
 import struct
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.kernel.raw_tcp import DROP, attach
 from keepalive_py.net import Address, Family
 from keepalive_py.text import encode_text

@@ -12,9 +12,9 @@ Unlike keepalived's files, they contain no passwords and no file descriptor numb
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 
 from keepalive_py.config.model import Config
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.vrrp.messages import Dump
 from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
@@ -15,7 +16,6 @@ from keepalive_py.config.blocks.vrrp.routes import VirtualRoute
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.config.vrrp_consistency import first_set
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.protocol.settings import RouterSettings, Tracked
 

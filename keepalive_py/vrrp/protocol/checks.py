@@ -12,9 +12,9 @@ A *trailer* is the signature that `auth_hmac` appends to an advert.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.protocol.settings import Authentication, RouterSettings

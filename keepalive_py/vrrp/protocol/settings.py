@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import NamedTuple
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Family
 
 __all__ = [

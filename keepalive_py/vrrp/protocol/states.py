@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import enum
 import math
+from dataclasses import dataclass
 from typing import Final
-
-from keepalive_py.dataclasses import dataclass
 
 NEVER: Final = math.inf  # the time of something that is not scheduled
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.vrrp.protocol.settings import OWNER_PRIORITY, RouterSettings, Tracked
 
 __all__ = ["Effect", "TrackedObject", "effect_of"]

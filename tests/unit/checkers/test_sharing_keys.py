@@ -2,6 +2,7 @@
 server the verdict of another check."""
 
 import enum
+from dataclasses import fields, is_dataclass, replace
 from functools import cache
 
 import pytest
@@ -12,7 +13,6 @@ from keepalive_py.config.blocks.check import CheckConfig, ServicePath
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.dataclasses import fields, is_dataclass, replace
 from keepalive_py.net import Endpoint, parse_address
 
 # These belong to the subscription, or the engine compares them itself.

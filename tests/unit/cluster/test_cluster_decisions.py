@@ -1,5 +1,7 @@
 """The pure decisions of a node."""
 
+from dataclasses import replace
+
 import pytest
 
 from keepalive_py.cluster.decisions import lock, pacing, turns
@@ -9,7 +11,6 @@ from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Versi
 from keepalive_py.cluster.gateway import EtcdFull, refusal
 from keepalive_py.cluster.registrant import usable_endpoints
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.dataclasses import replace
 from keepalive_py.pools.expiries import FAILING_TIME, ExpiredServers, Health, Limit, settle
 
 NOW = 2 * RETENTION

@@ -1,5 +1,7 @@
 """A firewall mark has no protocol, so no rule may take its service for one of UDP."""
 
+from dataclasses import replace
+
 import pytest
 
 from keepalive_py.checkers import REGISTRY
@@ -7,7 +9,6 @@ from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.tools.lint import lint_service
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.lifecycle import start
 from keepalive_py.health.membership import begin_finishing
 

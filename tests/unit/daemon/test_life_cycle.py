@@ -1,6 +1,7 @@
 """What a reload and the next start do with real files in each state."""
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
@@ -14,7 +15,6 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.life_cycle import EARLIER_EDIT, NO_CHANGE
 from keepalive_py.daemon.trial.trial import NodeTrial
-from keepalive_py.dataclasses import replace
 from keepalive_py.problem import Severity
 from keepalive_py.system import log_setup, upgrade
 from keepalive_py.testing import run_daemon

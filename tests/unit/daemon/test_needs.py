@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+from dataclasses import replace
 
 import pytest
 
@@ -13,7 +14,6 @@ from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.runtime import DaemonRuntime
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.system.state_directory import StateDirectory

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,6 @@ from until import until
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.control_backend import ControlBackend
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.system.state_directory import StateDirectory

@@ -1,6 +1,7 @@
 """A whole trial on a virtual clock: what it reads of the node, for how long, and what it answers."""
 
 import asyncio
+from dataclasses import replace
 from ipaddress import ip_address
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -15,7 +16,6 @@ from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffect
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.trial import NodeTrial, TrialParts
 from keepalive_py.daemon.trial.views import ServerView, ServiceView
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.server_probes import ProbeResult
 from keepalive_py.health.checker_state import CheckState

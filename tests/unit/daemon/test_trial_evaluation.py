@@ -1,5 +1,6 @@
 """What fails a trial, and what does not. Each rule has a case on both sides of its border."""
 
+from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
@@ -7,7 +8,6 @@ import pytest
 from keepalive_py.config.model import Forwarding
 from keepalive_py.daemon.trial.evaluation import evaluate_change
 from keepalive_py.daemon.trial.views import Counts, Election, NodeView, ServerPath, ServerView, ServiceView
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.plan.table import ServiceKey

@@ -1,12 +1,12 @@
 """Whether a connection that the doctor saw fail concerns the service."""
 
+from dataclasses import replace
 from ipaddress import ip_address
 from types import SimpleNamespace
 
 import pytest
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.dataclasses import replace
 from keepalive_py.diagnosis import real_server
 from keepalive_py.diagnosis.evidence import Evidence, weigh
 from keepalive_py.diagnosis.report import Outcome, Step, failed

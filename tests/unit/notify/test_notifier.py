@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 from collections.abc import Callable
+from dataclasses import replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,6 @@ from until import until
 
 from keepalive_py.config.model import Config, GlobalDefs, Mail, NotifyFifo, RealServer, VirtualServer
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.events import ServerDown, ServerUp, ServiceWithdrawn
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint, Protocol

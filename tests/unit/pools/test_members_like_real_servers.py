@@ -1,5 +1,7 @@
 """A member of a `dns_pool` is a real server like any other. The same server in the file is the oracle."""
 
+from dataclasses import replace
+
 import pytest
 from lab.played_pool import NAME, config, publish, rows, set_connections, weights
 
@@ -7,7 +9,6 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.blocks.real_server import RealServer
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.control.metrics import Exposition, server_metrics
-from keepalive_py.dataclasses import replace
 from keepalive_py.testing import Answer, Srv
 
 FIRST = "10.3.0.1:8080"

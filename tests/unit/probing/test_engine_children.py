@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,6 @@ from until import until
 
 from keepalive_py.checkers.operations import Exit, Probe, Run
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
 from keepalive_py.probing import Credentials, child_end, children
 from keepalive_py.system.subprocesses import script_environment

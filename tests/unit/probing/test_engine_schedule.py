@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from itertools import pairwise
 from typing import Any
 
@@ -13,7 +14,6 @@ import pytest
 from keepalive_py.checkers.misc import MiscCheck
 from keepalive_py.checkers.operations import Connect, OpenDatagram, Probe, ProbeFailed, Receive
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.probing import Limits

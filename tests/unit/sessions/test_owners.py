@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from ipaddress import ip_address
 
 import pytest
@@ -12,7 +13,6 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.daemon.trial.services import ConfiguredServices
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.limits.services import find_limited
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.owners import Owners, Path

@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from unittest import mock
 
 import pytest
@@ -23,7 +24,6 @@ from lab.replication_simulation import (
     simulate,
 )
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_client_tuples, extract_server_tuples
 from keepalive_py.sessions.replication import entry_rules, sender
 from keepalive_py.sessions.replication.entry_rules import UNKNOWN, EndTime

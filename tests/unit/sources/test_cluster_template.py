@@ -1,5 +1,7 @@
 """The bundled template reaches the whole language, and no template writes `None` unnoticed."""
 
+from dataclasses import replace
+
 import pytest
 
 from keepalive_py.cli import ctl
@@ -8,7 +10,6 @@ from keepalive_py.daemon.reload.earlier_pin import PIN
 from keepalive_py.daemon.reload.history import ConfigHistory, load_at_start
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.reload_checks import start_blocker, validate_reload
-from keepalive_py.dataclasses import replace
 from keepalive_py.sources.rendered import find_template
 from keepalive_py.sources.template import rendered
 from keepalive_py.system.state_directory import state_directory

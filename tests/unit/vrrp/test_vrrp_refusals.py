@@ -1,10 +1,10 @@
 """Each kind of bad advert is refused, beside a good one that differs in nothing else."""
 
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address
 
 import pytest
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.net import Family
 from keepalive_py.vrrp.adverts.transport import AdvertWriter
 from keepalive_py.vrrp.protocol.checks import AdvertReader, Packet, RefusedAdvert

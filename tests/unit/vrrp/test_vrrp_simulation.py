@@ -1,9 +1,10 @@
 """The simulation finds nothing in the code as it is, and finds each of these faults when it is put in."""
 
+from dataclasses import replace
+
 import pytest
 from lab.vrrp_simulation import Violation, simulate
 
-from keepalive_py.dataclasses import replace
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.interface.route_writer import RouteWriter
 from keepalive_py.vrrp.protocol.groups import SyncGroup

@@ -10,7 +10,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from typing import Final
 
@@ -24,7 +24,6 @@ from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.review_formats import checkstyle, github, sarif
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.daemon.reload.loading import read
-from keepalive_py.dataclasses import replace
 from keepalive_py.editing.nodes import merged, pair_nodes, read_nodes, select_nodes
 from keepalive_py.editing.reading import with_checkout
 from keepalive_py.editing.reports import Change, changes_between, errors_of

@@ -10,6 +10,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import sys
+from dataclasses import replace
 from ipaddress import IPv4Address
 
 from keepalive_py.checkers import REGISTRY
@@ -29,7 +30,6 @@ from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, text_of
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import choose, in_use
 from keepalive_py.editing.nodes import read_node, select_nodes
 from keepalive_py.editing.reports import errors_of, notes_of, warnings_of

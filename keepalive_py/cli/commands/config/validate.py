@@ -10,6 +10,7 @@ import argparse
 import os
 import socket
 import sys
+from dataclasses import replace
 
 from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands import Command, examples
@@ -21,7 +22,6 @@ from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.loading import load, usual_target
 from keepalive_py.daemon.reload.preview import describe
 from keepalive_py.daemon.reload.reload_checks import validate_reload
-from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.paths import absolute_path
 from keepalive_py.text import encode_text

@@ -11,6 +11,7 @@ their fields. `GlobalDefs` inherits from all these classes. Such a class can als
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.global_defs.files import FileSettings
@@ -26,7 +27,6 @@ from keepalive_py.config.keywords.unsupported_globals import NO_EFFECT_GLOBALS, 
 from keepalive_py.config.schema.declarations import Draft, Keyword, OnDuplicate, extra_keyword
 from keepalive_py.config.schema.global_value_types import ONCE, OptionalWord
 from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Word
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["GlobalDefs", "Mail", "NotifyFifo", "TOP_LEVEL_GLOBALS"]
 

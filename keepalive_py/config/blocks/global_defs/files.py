@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
 from keepalive_py.config.schema.declarations import (
@@ -23,7 +24,6 @@ from keepalive_py.config.schema.declarations import (
 )
 from keepalive_py.config.schema.global_value_types import NEWER, ONCE, OptionalWord, words_in
 from keepalive_py.config.schema.value_types import Flag, Integer, Switch, Text
-from keepalive_py.dataclasses import dataclass
 
 if TYPE_CHECKING:
     from keepalive_py.config.preprocess.includes import IncludeLevel

@@ -8,6 +8,7 @@ not know, and ONCE refuses a second line.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.schema.declarations import Draft, Keyword, extra_keyword, keyword
@@ -22,7 +23,6 @@ from keepalive_py.config.schema.global_value_types import (
     TimeoutsLine,
 )
 from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Switch
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["IpvsSettings"]
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.config.schema.declarations import OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.global_value_types import OptionalWord
 from keepalive_py.config.schema.value_types import Flag, Seconds, Text, Word
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["SNMP_PARTS", "MonitoringSettings"]
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from keepalive_py.config.language.lines import LogicalLine
@@ -39,7 +40,6 @@ from keepalive_py.config.schema.value_types import (
     literal_address,
     words_of,
 )
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Endpoint
 
 __all__ = ["Mail", "NotificationSettings", "NotifyFifo"]

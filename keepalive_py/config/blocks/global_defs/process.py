@@ -7,12 +7,12 @@ An invalid `Integer` is always reported; `lenient` then uses the 5 of `5x`, and 
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar, Final
 
 from keepalive_py.config.schema.declarations import Draft, Keyword, OnMissingValue, extra_keyword, keyword
 from keepalive_py.config.schema.global_value_types import Cpus, OptionalNumber, OptionalWord, UmaskKind
 from keepalive_py.config.schema.value_types import Flag, Integer
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["ProcessSettings"]
 

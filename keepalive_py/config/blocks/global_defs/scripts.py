@@ -7,12 +7,12 @@ missing value is an error. A `lenient` number uses the leading digits of a word 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from keepalive_py.config.schema.declarations import Draft, Keyword, OnMissingValue, extra_keyword, keyword
 from keepalive_py.config.schema.global_value_types import NEWER, ONCE
 from keepalive_py.config.schema.value_types import Account, Flag, Integer, Script, ScriptLine, Switch
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["ScriptSettings"]
 

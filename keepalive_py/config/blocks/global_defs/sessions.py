@@ -6,9 +6,10 @@ does not know.
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 from keepalive_py.config.schema.declarations import keyword
 from keepalive_py.config.schema.value_types import Flag, Integer
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.kernel_resources import MARK_BIT
 
 __all__ = ["SessionSettings"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.interface_lines import ExtraGratuitous, ExtraGratuitousLine
@@ -16,7 +17,6 @@ from keepalive_py.config.schema.value_types import (
     Switch,
     Word,
 )
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Family, family_of
 
 __all__ = ["VrrpSettings"]

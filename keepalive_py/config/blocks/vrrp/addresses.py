@@ -11,6 +11,7 @@ With `loses=False` the problem costs no setting, and so does not refuse a reload
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
 from ipaddress import ip_network
 from typing import Any, Final
 
@@ -20,7 +21,6 @@ from keepalive_py.config.language.dropped_text import is_foreign_comment
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
-from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Address, Family, parse_address
 
 __all__ = ["AddressLine", "VirtualAddress"]

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import string
 from collections.abc import Iterator
+from dataclasses import dataclass, replace
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import ExitClass
@@ -15,7 +16,6 @@ from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, finish_block, keyword
 from keepalive_py.config.schema.value_types import Choice, Integer, Text, words_of
 from keepalive_py.config.secret import HIDDEN, Secret
-from keepalive_py.dataclasses import dataclass, replace
 
 __all__ = [
     "NO_ACTIVE_KEY", "Authentication", "HmacAuthentication", "HmacKey", "check_authentication", "decode_key",

@@ -7,6 +7,7 @@ level of the configuration, as far as that has been read.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.tracking import BFD_LINES, TRACK_LINES, TrackedName
@@ -14,7 +15,6 @@ from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import Script, ScriptLine, Seconds, Switch
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["StateKeywords", "join_blocks"]
 

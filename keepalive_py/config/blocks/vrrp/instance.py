@@ -14,6 +14,7 @@ line that set each. A `Kind` parses a value; the parser warns if more than its W
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.vrrp.addresses import AddressLine, VirtualAddress
@@ -61,7 +62,6 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Switch,
 )
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Address, Family, family_of
 
 __all__ = ["Ipvlan", "VirtualMac", "VrrpInstance"]

@@ -7,12 +7,12 @@ of the new interface, as in ip-link(8).
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue
 from keepalive_py.config.schema.value_types import UINT32, Integer, literal_address, words_of
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address
 
 __all__ = ["ExtraGratuitous", "ExtraGratuitousLine", "Ipvlan", "IpvlanLine", "VirtualMac", "VirtualMacLine"]

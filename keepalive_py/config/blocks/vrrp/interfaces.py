@@ -7,6 +7,7 @@ own. `join_blocks` makes one list of the lists that a repeated inner block has l
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import ClassVar
 
 from keepalive_py.config.blocks.vrrp.common import join_blocks
@@ -22,7 +23,6 @@ from keepalive_py.config.schema.declarations import (
     used_as,
 )
 from keepalive_py.config.schema.value_types import Interface, Seconds, decimal, words_of
-from keepalive_py.dataclasses import dataclass
 
 __all__ = ["DelayLine", "GarpGroup", "LinkDelay", "TrackGroup"]
 

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field, replace
+
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.dropped_text import is_foreign_comment
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, used_as
 from keepalive_py.config.schema.value_types import Integer, read_address
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Address
 
 __all__ = ["PeerLine", "UnicastPeer"]

@@ -11,6 +11,7 @@ The type `Interface` is an address with a prefix length, as in `ipaddress`, and 
 from __future__ import annotations
 
 import re
+from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.options import (
@@ -23,7 +24,6 @@ from keepalive_py.config.blocks.vrrp.options import (
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
-from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Family
 
 __all__ = ["NextHop", "RouteLine", "VirtualRoute"]

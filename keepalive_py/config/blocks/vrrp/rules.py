@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.options import (
@@ -24,7 +25,6 @@ from keepalive_py.config.blocks.vrrp.routes import FAMILIES, number_or_name
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
-from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Family
 
 __all__ = ["RuleLine", "VirtualRule", "number_rules"]

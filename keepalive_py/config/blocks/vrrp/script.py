@@ -11,6 +11,7 @@ The EXTRA_KEYWORDS have no field of their own. Their values wait in `values`, un
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.check import (
@@ -31,7 +32,6 @@ from keepalive_py.config.schema.declarations import (
     keyword,
 )
 from keepalive_py.config.schema.value_types import Account, Flag, Integer, Script, ScriptLine, Seconds
-from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import Endpoint, parse_address
 
 __all__ = ["LOCALHOST", "NO_TRACKERS", "TrackScript"]

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass, field
+
 from keepalive_py.config.blocks.vrrp.common import StateKeywords, finish_trackers, join_blocks
 from keepalive_py.config.language.diagnostics import Severity, Span
 from keepalive_py.config.schema.declarations import Custom, Draft, keyword
 from keepalive_py.config.schema.value_types import Flag, Lines, words_of
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["NAME_LINES", "SyncGroup"]
 

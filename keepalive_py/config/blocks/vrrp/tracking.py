@@ -10,6 +10,7 @@ carries a substitute value in `used`.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, Final
 
 from keepalive_py.config.blocks.track_file import WeightLine
@@ -33,7 +34,6 @@ from keepalive_py.config.schema.value_types import (
     first_argument,
     words_of,
 )
-from keepalive_py.dataclasses import dataclass, field
 
 __all__ = ["BFD_LINES", "TRACK_LINES", "ProcessTracker", "TrackedName", "list_of"]
 
