@@ -22,7 +22,7 @@ from pathlib import Path
 from isolated import isolate
 from sites import CPUCLOCK_SCHED, VICTIMS, Site, wait_until, workshop
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 
 INTERVAL, TIMEOUT = 5.0, 3.0  # seconds
 RETRY_DELAY = {"tcp": 1.0, "http": 3.0}

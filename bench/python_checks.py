@@ -19,7 +19,7 @@ from typing import NamedTuple
 from isolated import isolate
 from sites import FIRST_PORT, KINDS, Site, descendants, wait_until, workshop
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 
 INTERVAL = 2.0  # seconds
 SERVERS, SCRIPT_SERVERS = 1000, 2

@@ -19,7 +19,7 @@ from isolated import isolate
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
 from lab.etcd import Etcd  # noqa: E402
 
-from keepalive_py.cli.client import Client  # noqa: E402
+from keepalive_py.client.blocking import Client  # noqa: E402
 from keepalive_py.lab.waiting import eventually  # noqa: E402
 
 PROGRAMS = Path(sys.executable).parent

@@ -6,7 +6,7 @@
 | `options` | its options, keepalived's and our own, as one table |
 | `config_test`, `dry_run`, `genhash` | `-t`, `--dry-run`, `--genhash` |
 | `ctl`, `commands/` | `keepalive-ctl`: one file for each subcommand |
-| `client`, `proxy` | access to the control socket: for commands, for a browser |
+| `control_options`, `proxy` | access to the control socket: for commands, for a browser |
 | `output`, `terminal` | output with control characters escaped; tables and colours |
 | `start`, `first_steps`, `start_check`, `checks_only` | the daemon's start, and its variants |
 | `takeover/` | the code behind the command of that name |

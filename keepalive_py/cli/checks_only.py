@@ -13,9 +13,9 @@ import sys
 from dataclasses import replace
 
 from keepalive_py.cli import start
-from keepalive_py.cli.client import checks_only_socket
 from keepalive_py.cli.options import UsageError
 from keepalive_py.cli.output import print_diagnostics
+from keepalive_py.client.api import checks_only_socket
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.checks_only_host import ChecksOnlyHost

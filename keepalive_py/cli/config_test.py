@@ -6,7 +6,7 @@ import sys
 from typing import TextIO
 
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.terminal import pluralize
+from keepalive_py.client.formats import pluralize
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config

@@ -7,7 +7,7 @@ import json
 from pathlib import Path
 from typing import NamedTuple
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.config.build import Loaded
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import read_recorded

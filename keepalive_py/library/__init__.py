@@ -5,12 +5,12 @@
 | `configuration`, `blocks`, `vrrp_blocks` | `load`, `diff` and `lint`, and read-only views of blocks |
 | `editor` | edits of the files that leave all other bytes unchanged |
 | `checks`, `monitor`, `events` | health checks in the caller's event loop |
-| `control`, `connection`, `health`, `drain_blocks` | the client of a running daemon |
+| `control`, `health`, `drain_blocks` | the client of a running daemon |
 
-The package is a thin layer over the code of the `keepalive-ctl` commands.
+The package is a thin layer over `editing` and `client`, which the commands of `keepalive-ctl` use too.
 """
 
-from keepalive_py.cli.client import NotAnswered, RequestRejected
+from keepalive_py.client.api import NotAnswered, RequestRejected
 from keepalive_py.editing.errors import EditError, FilesChanged
 from keepalive_py.editing.reports import Change
 from keepalive_py.errors import ConfigError, KeepaliveError

@@ -1,7 +1,7 @@
 """Health checks in the caller's event loop: once, or continuously."""
 
 # `configuration._loaded.shown.ready` is the configuration of the node that the `Configuration` shows, after
-# this host has examined its scripts and keys. The module `try_checks` is shared with the command line. Its
+# this host has examined its scripts and keys. The module `single_checks` is shared with the command line. Its
 # `Row` is a dict with the fields of `CheckResult`, and `credentials_of` gives the accounts that run scripts.
 
 from __future__ import annotations
@@ -11,8 +11,8 @@ from collections.abc import AsyncGenerator, Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from keepalive_py.cli.commands import try_checks
 from keepalive_py.config.model import Config
+from keepalive_py.daemon import single_checks
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.only_checks import only_checks
 from keepalive_py.health.verdict import Reason, Unknown
@@ -60,8 +60,8 @@ async def run_checks(
     """
     loaded = configuration._loaded.shown.ready
     assert loaded.config is not None
-    selected = try_checks.select(loaded.config, server, service)
-    running = try_checks.try_checks(selected, try_checks.credentials_of(loaded))
+    selected = single_checks.select(loaded.config, server, service)
+    running = single_checks.try_checks(selected, single_checks.credentials_of(loaded))
     # A task with a context of its own keeps the checks' log lines out of the caller's output.
     rows = await asyncio.create_task(running, context=log.silent_context())
     rows += _disabled_scripts(loaded, server, service)
@@ -87,7 +87,7 @@ async def watch_checks(
     loaded = configuration._loaded.shown.ready
     assert loaded.config is not None
     # `only_checks` reduces the configuration to what `--checks-only` runs.
-    selected = try_checks.select(only_checks(loaded.config), None, service)
+    selected = single_checks.select(only_checks(loaded.config), None, service)
     # These checks cannot run here. Each gets one `check_unknown` event.
     left_out = [*_disabled_scripts(loaded, None, service), *_checks_of_pools(loaded.config, service)]
     if not left_out and not any(rs.checks for vs in selected.virtual_servers for rs in vs.real_servers):
@@ -95,7 +95,7 @@ async def watch_checks(
     events: asyncio.Queue[Event | None] = asyncio.Queue()
     for row in left_out:
         events.put_nowait(unknown_event(row))
-    monitor = Monitor(selected, try_checks.credentials_of(loaded), events.put_nowait)
+    monitor = Monitor(selected, single_checks.credentials_of(loaded), events.put_nowait)
     task = asyncio.create_task(monitor.run(), context=log.silent_context())
     task.add_done_callback(lambda _: events.put_nowait(None))  # None ends the loop below
     try:
@@ -113,20 +113,20 @@ def _no_check(server: str | None, service: str | None) -> LookupError:
 
 def _disabled_scripts(
     loaded: LoadedConfig, server: str | None, service: str | None
-) -> Iterator[try_checks.Row]:
+) -> Iterator[single_checks.Row]:
     """Yield the result `unknown` for each check that was left out because its script cannot run."""
     # `unvetted` is the configuration before the checks with missing or unsafe scripts were removed.
     if loaded.unvetted is None or loaded.unvetted.config is None:
         return
     verdict = Unknown(Reason.LOCAL_ERROR, "the script cannot run: see the warnings of the configuration")
-    for vs in try_checks.select(loaded.unvetted.config, server, service).virtual_servers:
+    for vs in single_checks.select(loaded.unvetted.config, server, service).virtual_servers:
         for rs in vs.real_servers:
             for check in rs.checks:
                 if getattr(check, "script", None) in loaded.refused_scripts:
-                    yield try_checks.row_of(vs, rs, check, verdict)
+                    yield single_checks.row_of(vs, rs, check, verdict)
 
 
-def _checks_of_pools(config: Config, service: str | None) -> Iterator[try_checks.Row]:
+def _checks_of_pools(config: Config, service: str | None) -> Iterator[single_checks.Row]:
     """Yield the result `unknown` for each check of a `dns_pool`, whose servers only the daemon knows."""
     verdict = Unknown(Reason.LOCAL_ERROR, "only the daemon asks DNS: name a member of the pool with `server`")
     for vs in config.virtual_servers:
@@ -134,4 +134,4 @@ def _checks_of_pools(config: Config, service: str | None) -> Iterator[try_checks
             continue
         for pool in pools_of(vs):
             for check in pool.checks:
-                yield {**try_checks.row_of(vs, pool, check, verdict), "server": pool.label}
+                yield {**single_checks.row_of(vs, pool, check, verdict), "server": pool.label}

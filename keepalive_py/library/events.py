@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
 
-from keepalive_py.cli.client import NotAnswered, with_query
+from keepalive_py.client.api import NotAnswered, with_query
+from keepalive_py.client.connection import Connection
 from keepalive_py.config import event_kinds
 from keepalive_py.config.language.spelling import nearest
-from keepalive_py.library.connection import Connection
 
 if TYPE_CHECKING:
     from aiohttp import StreamReader

@@ -12,10 +12,10 @@ from contextlib import AsyncExitStack
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.file import FileCheck
-from keepalive_py.cli.commands.try_checks import NEEDS_DAEMON, Row, row_of
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import render
 from keepalive_py.daemon.balancer.guard_clock import GuardClock
+from keepalive_py.daemon.single_checks import NEEDS_DAEMON, Row, row_of
 from keepalive_py.health import events as health
 from keepalive_py.health import lifecycle
 from keepalive_py.health.checker_state import CheckerState

@@ -14,8 +14,9 @@ from releases import CLUSTER_RELEASES
 from releases.installation import Installation
 from until import until
 
-from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
 from keepalive_py.cli.ctl import main
+from keepalive_py.client.api import NotAnswered, RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.cluster.registrations import SERVER
 from keepalive_py.lab.waiting import equal
 

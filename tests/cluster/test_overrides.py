@@ -16,7 +16,8 @@ from lab.cluster_nodes import SERVERS, Node, Nodes
 from lab.etcd import Etcd
 from until import until
 
-from keepalive_py.cli.client import Client, RequestRejected
+from keepalive_py.client.api import RequestRejected
+from keepalive_py.client.blocking import Client
 
 A, B = "10.0.0.1:80", "10.0.0.2:80"
 

@@ -16,7 +16,8 @@ from releases import CLUSTER_RELEASES
 from releases.installation import Installation
 
 from keepalive_py import __version__
-from keepalive_py.cli.client import Client, NotAnswered
+from keepalive_py.client.api import NotAnswered
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.traffic import Stream
 from keepalive_py.lab.waiting import equal

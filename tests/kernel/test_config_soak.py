@@ -27,7 +27,8 @@ from lab.needs import lacking
 from lab.servers import Server
 from lab.topology import VIP, Topology
 
-from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
+from keepalive_py.client.api import NotAnswered, RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.control.event_log import MAX_ENTRIES
 from keepalive_py.lab.traffic import Client as Traffic
 from keepalive_py.lab.traffic import Stream

@@ -12,7 +12,7 @@ from lab.daemons import KeepalivePy
 from lab.needs import lacking
 from lab.topology import VIP, Topology
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.waiting import equal
 
 LACKING = lacking("ipvsadm", "ip")

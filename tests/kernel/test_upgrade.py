@@ -17,7 +17,7 @@ from releases.installation import Installation
 from test_traffic import virtual_server
 
 from keepalive_py import __version__
-from keepalive_py.cli.client import Client as Control
+from keepalive_py.client.blocking import Client as Control
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.traffic import Client, Stream
 from keepalive_py.lab.waiting import equal, eventually

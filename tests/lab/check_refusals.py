@@ -6,10 +6,10 @@ import socket
 import pytest
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.commands.try_checks import run_once
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.daemon.single_checks import run_once
 from keepalive_py.health.verdict import Failed, Unknown
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.probing import Engine

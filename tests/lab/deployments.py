@@ -32,7 +32,7 @@ from pathlib import Path
 from releases.installation import ROOT, Installation
 
 from keepalive_py.cli import ctl
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import LabError, eventually
 from keepalive_py.system import upgrade

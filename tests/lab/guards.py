@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 import pytest
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.waiting import LabError, eventually
 from lab.jobs.site import LIMIT, PORT, SERVERS, VIPS, virtual_server
 

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.waiting import eventually
 from lab.daemons import PreloadedKeepalivePy
 from lab.fullnat import VIP, Fullnat

@@ -7,7 +7,7 @@ import pytest
 from lab.daemons import KeepalivePy
 from releases.installation import Installation
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.lab.namespace import Namespace

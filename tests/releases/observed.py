@@ -21,7 +21,7 @@ from lab.etcd import Etcd
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli import ctl
-from keepalive_py.cli.client import UnixConnection
+from keepalive_py.client.blocking import UnixConnection
 from keepalive_py.config.build import language
 from keepalive_py.control.resources import RESOURCES
 from keepalive_py.lab.waiting import eventually

@@ -17,8 +17,8 @@ from lab.site import doctor, outcomes
 from lab.visitors import request, visiting
 from strategies import loaded
 
-from keepalive_py.cli.client import Client
 from keepalive_py.cli.ctl import main
+from keepalive_py.client.blocking import Client
 from keepalive_py.diagnosis import component
 from keepalive_py.diagnosis.half_open import read_sample, traffic_fingerprint
 from keepalive_py.diagnosis.host import sysctl_command

@@ -28,7 +28,7 @@ LAYERS = {
     },
     "features": {"announcer", "vrrp", "cluster", "client_address", "diagnosis", "observer", "snmp", "dbus"},
     "daemon": {"daemon"},
-    "programs": {"editing", "cli", "testing", "lab", "library", "pytest_plugin", "__main__"},
+    "programs": {"editing", "client", "cli", "testing", "lab", "library", "pytest_plugin", "__main__"},
 }  # fmt: skip
 LAYER_OF = {name: layer for layer, names in LAYERS.items() for name in names}
 PURE = LAYERS["pure"] - {"__init__", "errors"}  # they read the version, and the texts of errno
@@ -109,8 +109,10 @@ def test_tools_for_files_do_not_rest_on_the_daemons_status(package):
         assert package != "editing" or not {"cli", "library"} & imported_packages(path), path
 
 
-def test_the_library_edits_without_the_commands():
-    assert "cli" not in imported_packages(PACKAGE / "library/editor.py")
+def test_the_commands_and_the_library_share_a_client_below_both():
+    for package, above in {"library": {"cli"}, "client": {"cli", "library"}}.items():
+        for path in (PACKAGE / package).rglob("*.py"):
+            assert not above & imported_packages(path), path
 
 
 def is_pure(path):

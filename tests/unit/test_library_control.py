@@ -16,7 +16,7 @@ import pytest
 from lab.first_day import checks_only, service
 from until import until
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.health.decision import State
 from keepalive_py.library import (
     Control,

@@ -7,7 +7,7 @@ from lab.daemons import KeepalivePy
 from lab.vrrp_pair import Pair
 from lab.vrrp_scenarios import instance
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.waiting import eventually
 
 

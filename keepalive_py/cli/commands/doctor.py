@@ -14,12 +14,12 @@ import argparse
 import contextlib
 from typing import Final
 
-from keepalive_py.cli.client import control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
 from keepalive_py.cli.commands.doctor_conclusion import main_cause, problems_in
 from keepalive_py.cli.commands.doctor_node import MAX_TIMEOUT, WAIT, WAIT_FOR_NAMED, examine_node
 from keepalive_py.cli.commands.doctor_output import all_clear, as_json, lines
 from keepalive_py.cli.commands.doctor_real_server import examine_real_server
+from keepalive_py.cli.control_options import control_argument
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.model import Forwarding
 from keepalive_py.errors import KeepaliveError

@@ -15,10 +15,11 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
 from keepalive_py.cli.commands.doctor_conclusion import conclude, uncovered_problems
 from keepalive_py.cli.commands.doctor_selection import require_valid, select, source_of
 from keepalive_py.cli.running_config import Reading, read_running
+from keepalive_py.client.api import NotAnswered, RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config, VirtualServer

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
-from keepalive_py.cli.terminal import Colorizer, pluralize
+from keepalive_py.cli.terminal import Colorizer
+from keepalive_py.client.formats import pluralize
 from keepalive_py.diagnosis.report import Outcome, Report
 from keepalive_py.printable import printable
 from keepalive_py.problem import Problem

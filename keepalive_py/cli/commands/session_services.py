@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from ipaddress import ip_address
 from typing import Any
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Protocol
 from keepalive_py.plan.selection import parse_name

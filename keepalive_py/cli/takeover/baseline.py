@@ -8,9 +8,10 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final, NamedTuple
 
-from keepalive_py.cli.client import Client, RequestRejected
 from keepalive_py.cli.takeover.programs import Running
 from keepalive_py.cli.takeover.vrrp_facts import Facts, configured_facts, read_facts
+from keepalive_py.client.api import RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.takeover import recall_from
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets

@@ -15,7 +15,6 @@ from pathlib import Path
 from typing import Final
 
 from keepalive_py.cli import options as command_line
-from keepalive_py.cli.client import VARIABLE as CONTROL_VARIABLE
 from keepalive_py.cli.takeover.baseline import Baseline, servers_at_weight_zero
 from keepalive_py.cli.takeover.config_check import check_config
 from keepalive_py.cli.takeover.programs import (
@@ -30,6 +29,7 @@ from keepalive_py.cli.takeover.programs import (
 from keepalive_py.cli.takeover.unit_files import ENVIRONMENT, HOOKS, SETTINGS, START, Unit, carried_files
 from keepalive_py.cli.takeover.unit_switch import UnitSwitch, replaced_unit
 from keepalive_py.cli.takeover.vrrp_facts import Facts, read_facts
+from keepalive_py.client.api import VARIABLE as CONTROL_VARIABLE
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
 from keepalive_py.daemon.paths import RUN_DIR, control_name, paths

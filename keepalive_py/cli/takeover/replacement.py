@@ -18,7 +18,6 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.cli.client import Client, NotAnswered
 from keepalive_py.cli.takeover.baseline import FORCE_HINT
 from keepalive_py.cli.takeover.preparation import Preparation
 from keepalive_py.cli.takeover.programs import (
@@ -34,6 +33,8 @@ from keepalive_py.cli.takeover.programs import (
     wait_until,
 )
 from keepalive_py.cli.takeover.vrrp_bridge import VrrpBridge
+from keepalive_py.client.api import NotAnswered
+from keepalive_py.client.blocking import Client
 from keepalive_py.daemon.balancer.takeover import announced_takeover
 from keepalive_py.errors import KeepaliveError
 

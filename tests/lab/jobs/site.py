@@ -8,7 +8,8 @@ import socket
 import subprocess
 from pathlib import Path
 
-from keepalive_py.cli.client import Client, RequestRejected
+from keepalive_py.client.api import RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.host import Host
 from keepalive_py.lab.waiting import eventually

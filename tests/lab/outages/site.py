@@ -10,7 +10,7 @@ import sys
 import threading
 from pathlib import Path
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.waiting import eventually
 from lab.outages.things import HOME, THINGS
 

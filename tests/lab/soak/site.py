@@ -8,7 +8,7 @@ import socket
 import subprocess
 import time
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.lab.namespace import Namespace

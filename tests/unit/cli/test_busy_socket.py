@@ -4,7 +4,8 @@ import socket
 
 import pytest
 
-from keepalive_py.cli.client import Client, NotAnswered
+from keepalive_py.client.api import NotAnswered
+from keepalive_py.client.blocking import Client
 
 
 @pytest.mark.slow

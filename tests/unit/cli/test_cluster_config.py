@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
-from keepalive_py.cli.client import NotAnswered
 from keepalive_py.cli.commands.daemon.cluster_config import follow
+from keepalive_py.client.api import NotAnswered
 
 ARGUMENTS = Namespace(no_wait=False, json=False)
 VERSION = {"number": 2, "created_at": 2.0, "node": "lb1", "at_once": False, "previous": 1, "failure": ""}

@@ -15,10 +15,11 @@ from typing import Any
 import pytest
 from test_daemon_process import Daemon, until
 
-from keepalive_py.cli.client import Client, RequestRejected
 from keepalive_py.cli.commands.config.versions import wait_finished
 from keepalive_py.cli.ctl import main
 from keepalive_py.cli.running_config import read_running
+from keepalive_py.client.api import RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.private_files import path_of, private_file

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.system import upgrade
 from keepalive_py.system.pidfile import FLOCK
 

@@ -22,7 +22,8 @@ import pytest
 from control_rig import FakeHost, Rig
 from lab.needs import OTHER_USERS
 
-from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
+from keepalive_py.client.api import NotAnswered, RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.control.http.unix_socket import ControlSocket
 
 

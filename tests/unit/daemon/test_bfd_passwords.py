@@ -8,8 +8,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands.config import versions
+from keepalive_py.client.blocking import Client
 from keepalive_py.config.secret import Secret
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.config_requests import ConfigRequests

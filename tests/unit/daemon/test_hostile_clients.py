@@ -19,7 +19,8 @@ from typing import Any
 
 import pytest
 
-from keepalive_py.cli.client import Client, NotAnswered, RequestRejected
+from keepalive_py.client.api import NotAnswered, RequestRejected
+from keepalive_py.client.blocking import Client
 
 TURN_LIMIT = 60_000  # calls
 PROBES = 2400  # that must have run while the clients were there: longer than a head may take

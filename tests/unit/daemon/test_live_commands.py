@@ -19,9 +19,10 @@ from daemon_rig import Announced, Rig, Start, virtual_server
 from lab.needs import ISOLATION
 
 from keepalive_py import __version__
-from keepalive_py.cli.client import Client, NotAnswered
 from keepalive_py.cli.commands.daemon.events import follow
 from keepalive_py.cli.ctl import main
+from keepalive_py.client.api import NotAnswered
+from keepalive_py.client.blocking import Client
 from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.client_address.flavours import wanted
 from keepalive_py.client_address.kernel import LoadedModule

@@ -5,12 +5,12 @@ import sys
 
 import pytest
 
-from keepalive_py.cli.commands.try_checks import select
 from keepalive_py.config.tools.json_schema import as_plain
 from keepalive_py.config.tools.lint import lint
 from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
+from keepalive_py.daemon.single_checks import select
 from keepalive_py.pools.members import pools_of
 
 SERVICE = "virtual_server 192.0.2.10 80 {\nprotocol TCP\nlb_kind NAT\nlb_algo wrr\n%s\n}\n"

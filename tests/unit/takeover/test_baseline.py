@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import pytest
 from takeover_rig import INSTANCE, SERVICE, Clock, load_config
 
-from keepalive_py.cli.client import RequestRejected
 from keepalive_py.cli.takeover import baseline as module
 from keepalive_py.cli.takeover.baseline import RESULT_TIME, Baseline, servers_at_weight_zero
 from keepalive_py.cli.takeover.programs import KEEPALIVE_PY
+from keepalive_py.client.api import RequestRejected
 from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import decide

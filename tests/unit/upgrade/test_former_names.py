@@ -13,7 +13,7 @@ from keepalive_py.aliases import fields, metrics, names
 from keepalive_py.cli.former_names import add_former_names
 
 from keepalive_py.cli import ctl, options
-from keepalive_py.cli.client import Client
+from keepalive_py.client.blocking import Client
 from keepalive_py.daemon.options import Options
 from keepalive_py.testing import running
 

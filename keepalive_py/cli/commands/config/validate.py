@@ -12,11 +12,11 @@ import socket
 import sys
 from dataclasses import replace
 
-from keepalive_py.cli.client import Client
 from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.cli.commands.config.versions import Json, common_arguments, print_preview
 from keepalive_py.cli.input_files import read_input
+from keepalive_py.client.blocking import Client
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.loading import load, usual_target

@@ -4,23 +4,24 @@ from __future__ import annotations
 
 import argparse
 import sys
-import time
 from collections.abc import Iterator
 from typing import Any
 
-from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.daemon.describe import (
     check_result,
     idle_reason,
-    override_action,
     recovery_progress,
     server_state,
     state_age,
     state_of,
 )
 from keepalive_py.cli.commands.daemon.lists import service_option
-from keepalive_py.cli.terminal import Colorizer, format_duration, format_milliseconds, pluralize, sparkline
+from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.terminal import Colorizer, format_milliseconds, sparkline
+from keepalive_py.client.blocking import Client
+from keepalive_py.client.formats import format_duration, pluralize, timestamp
+from keepalive_py.client.override_lines import override_action
 
 Row = dict[str, Any]
 
@@ -81,10 +82,6 @@ def explain(server: Row, paint: Colorizer) -> Iterator[str]:
         yield "  latest events:"
     for change in server["changes"]:
         yield f"    {timestamp(change['at'])}  {change['text']} ({change['reason']})"
-
-
-def timestamp(at: float) -> str:
-    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(at))
 
 
 def pool_lines(server: Row) -> Iterator[str]:

@@ -6,8 +6,9 @@ import argparse
 import asyncio
 import os
 
-from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, examples
+from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.client.blocking import Client
 from keepalive_py.errors import KeepaliveError
 
 HOST = "127.0.0.1"

@@ -10,10 +10,14 @@ import time
 from collections import Counter
 from typing import Any
 
+from keepalive_py.client.override_lines import (
+    OVERRIDE_STATES,
+    override_author,
+)
+
 Row = dict[str, Any]
 
 
-OVERRIDE_STATES = {"drain": "drained", "disable": "disabled", "weight": "weight set"}
 # The colour and the word for the states that the daemon gives a server. All others are yellow. "kept" is a
 # server that is down but stays in the pool; "suppressed" is one that is out because it flaps.
 STATES = {"up": ("green", "up"), "standby": ("green", "standby"), "suppressed": ("yellow", "damped")}
@@ -182,25 +186,3 @@ def check_result(last: Row | None) -> str:
     if last is None:
         return "not yet run"
     return ", ".join(part for part in (str(last["result"]), result_reason(last)) if part)
-
-
-def override_author(override: Row) -> str:
-    """Return `by root: new kernel`."""
-    return f"by {override['by'] or 'unknown'}" + (f": {override['reason']}" if override["reason"] else "")
-
-
-def override_target(override: Row) -> str:
-    """Return `10.0.0.5:80 of [192.0.2.1]:tcp:80`, an address, or `the node`."""
-    name = override.get("server") or ("the node" if override.get("node") else override["vip"])
-    return f"{name} of {override['service']}" if override.get("service") else str(name)
-
-
-def override_action(override: Row) -> str:
-    if override["action"] == "weight":
-        return f"weight {override['weight']}"
-    return OVERRIDE_STATES[override["action"]]
-
-
-def seconds_left(override: Row) -> float | None:
-    """Return the time until the override ends, None if it has no end."""
-    return max(0.0, override["expires_at"] - time.time()) if override["expires_at"] else None

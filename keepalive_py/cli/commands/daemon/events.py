@@ -9,9 +9,11 @@ import time
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument, with_query
 from keepalive_py.cli.commands import Command, examples, json_argument
+from keepalive_py.cli.control_options import asking, control_argument
 from keepalive_py.cli.terminal import Colorizer
+from keepalive_py.client.api import NotAnswered, with_query
+from keepalive_py.client.blocking import Client
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.text import as_utf8
 

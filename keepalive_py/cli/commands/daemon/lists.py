@@ -10,7 +10,6 @@ import argparse
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.commands.daemon.describe import (
     check_result,
@@ -20,7 +19,10 @@ from keepalive_py.cli.commands.daemon.describe import (
     state_age,
     state_reason,
 )
-from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, format_milliseconds, sparkline, table
+from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.terminal import Cell, Colorizer, format_milliseconds, sparkline, table
+from keepalive_py.client.blocking import Client
+from keepalive_py.client.formats import format_duration
 
 Row = dict[str, Any]
 

@@ -7,9 +7,11 @@ import time
 from typing import Final
 
 from keepalive_py import __version__
-from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.daemon.overrides import duration
+from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.client.api import NotAnswered
+from keepalive_py.client.blocking import Client
 
 POLL_INTERVAL: Final = 0.5  # s
 HINT: Final = """\

@@ -6,9 +6,11 @@ import argparse
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from keepalive_py.cli.client import Client, asking, control_argument
 from keepalive_py.cli.commands import Command, json_argument, print_json, repeat, watch_argument
-from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, table
+from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.terminal import Cell, Colorizer, table
+from keepalive_py.client.blocking import Client
+from keepalive_py.client.formats import format_duration
 
 Row = Mapping[str, Any]
 

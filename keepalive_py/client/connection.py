@@ -6,13 +6,20 @@ import asyncio
 import contextlib
 import errno
 import ipaddress
-import json
 import weakref
 from collections.abc import AsyncIterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
-from keepalive_py.cli.client import NotAnswered, RequestRejected, error_in, explain, with_query, without_none
+from keepalive_py.client.api import (
+    NotAnswered,
+    RequestRejected,
+    decode_reply,
+    error_in,
+    explain,
+    with_query,
+    without_none,
+)
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.tls import create_context
 
@@ -75,9 +82,7 @@ class Connection:
         slots = _slots.setdefault((asyncio.get_running_loop(), self.address), asyncio.Semaphore(MAX_REQUESTS))
         async with slots, self.open(method, resource, body) as response, asyncio.timeout(self.timeout):
             data = await response.read()
-        if response.content_type != "application/json":
-            return data.decode("utf-8", "replace")
-        return json.loads(data)
+        return decode_reply(data, response.content_type)
 
     @contextlib.asynccontextmanager
     async def open(

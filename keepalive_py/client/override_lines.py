@@ -1,27 +1,18 @@
-"""Turn the daemon's replies about overrides into lines, for the commands and the library.
-
-The daemon may be of an older release, so newer fields are read with `get`.
-"""
+"""Turn the daemon's replies about overrides into lines, for the commands and the library."""
 
 from __future__ import annotations
 
-import os
 import shlex
+import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from keepalive_py.cli.client import VARIABLE
-from keepalive_py.cli.commands.daemon.describe import (
-    override_action,
-    override_author,
-    override_target,
-    seconds_left,
-)
-from keepalive_py.cli.terminal import format_duration
+from keepalive_py.client.api import default_socket
+from keepalive_py.client.formats import format_duration
 from keepalive_py.control.ending_command import ending_command
-from keepalive_py.daemon.paths import control_name
 
 MAX_LINES: Final = 10  # of one kind
+OVERRIDE_STATES: Final = {"drain": "drained", "disable": "disabled", "weight": "weight set"}
 NOT_WAITED: Final = "not verified: clients may still arrive here; --wait waits for the withdrawal"
 
 Row = dict[str, Any]
@@ -129,7 +120,7 @@ def still_disabled(reply: Mapping[str, Any]) -> list[Row]:
 def named_socket(arguments: Mapping[str, Any]) -> str:
     """Return the --control of a command's arguments, or "" if a further command would find it by default."""
     control: str = arguments.get("control", "")
-    return "" if control == (os.environ.get(VARIABLE) or control_name()) else control
+    return "" if control == default_socket() else control
 
 
 def ending_commands(overrides: list[Row], control: str = "") -> list[str]:
@@ -177,3 +168,25 @@ def command_line(command: str, arguments: Mapping[str, Any]) -> str:
     if arguments.get("force"):
         words.append("--force")
     return shlex.join(words)
+
+
+def override_author(override: Row) -> str:
+    """Return `by root: new kernel`."""
+    return f"by {override['by'] or 'unknown'}" + (f": {override['reason']}" if override["reason"] else "")
+
+
+def override_target(override: Row) -> str:
+    """Return `10.0.0.5:80 of [192.0.2.1]:tcp:80`, an address, or `the node`."""
+    name = override.get("server") or ("the node" if override.get("node") else override["vip"])
+    return f"{name} of {override['service']}" if override.get("service") else str(name)
+
+
+def override_action(override: Row) -> str:
+    if override["action"] == "weight":
+        return f"weight {override['weight']}"
+    return OVERRIDE_STATES[override["action"]]
+
+
+def seconds_left(override: Row) -> float | None:
+    """Return the time until the override ends, None if it has no end."""
+    return max(0.0, override["expires_at"] - time.time()) if override["expires_at"] else None

@@ -1,0 +1,49 @@
+"""Describe a refused reload. `config` is the daemon's reply to /v1/config."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from keepalive_py.client.formats import timestamp
+
+Json = dict[str, Any]
+
+
+def refusal_lines(config: Json) -> Iterator[str]:
+    refusal = config["refused"]
+    title = "pending" if config["pending_confirmation"] else "refused"
+    yield f"{title:<10} digest {refusal['digest']}, {timestamp(refusal['at'])}:"
+    yield from (f"           {line}" for line in reason_lines(refusal["why"], refusal.get("reasons", ())))
+    for diagnostic in refusal["diagnostics"]:
+        where = diagnostic["where"]
+        position = f"{where['file']}:{where['line']}:{where['column']}: " if where else ""
+        yield f"  {position}{diagnostic['severity']}[{diagnostic['code']}]: {diagnostic['summary']}"
+    yield from hold_lines(config)
+    if refusal.get("remedy"):
+        yield f"hint: {refusal['remedy']}"
+
+
+def hold_lines(config: Json) -> Iterator[str]:
+    """Describe the files that are on hold: they are damaged, or were undone or rolled back.
+
+    A restart does not apply such files.
+    """
+    causes = {}
+    for hold in config.get("holds", ()):
+        causes[", ".join(hold["files"])] = hold["cause"].replace("_", " ")
+    is_saved = config["generation"] is not None
+    restart = "does not run the files" if is_saved else "may run the files, because no generation is saved"
+    for files, cause in causes.items():
+        yield f"on hold    {files} ({cause}): a restart {restart}"
+
+
+def reason_lines(summary: str, reasons: Sequence[str]) -> list[str]:
+    """Return the lines that explain a refusal.
+
+    If `summary` is an abridged list of several reasons, each reason gets a line instead. A summary that does
+    not quote the first reason says something else, and is kept.
+    """
+    if len(reasons) > 1 and reasons[0] in summary:
+        return [f"{len(reasons)} reasons:", *(f"- {reason}" for reason in reasons)]
+    return [summary]
