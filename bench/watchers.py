@@ -20,12 +20,14 @@ from pathlib import Path
 
 
 def with_own(files: list[Path], changed: Callable[[], None]) -> None:
-    from keepalive_py.track_file.inotify import Inotify
+    from inotify_simple import INotify
 
-    inotify = Inotify()
+    from keepalive_py.track_file.reading import CHANGES
+
+    inotify = INotify()
     for file in files:
-        inotify.add(str(file.parent))
-    asyncio.get_running_loop().add_reader(inotify, lambda: inotify.read() and changed())
+        inotify.add_watch(file.parent, CHANGES)
+    asyncio.get_running_loop().add_reader(inotify, lambda: inotify.read(timeout=0) and changed())
 
 
 def with_watchdog(files: list[Path], changed: Callable[[], None]) -> None:

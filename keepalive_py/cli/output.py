@@ -9,16 +9,17 @@ no other way).
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, TextIO, cast
 
+from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.printable import printable
 from keepalive_py.sources.files import FileSystem
+from keepalive_py.text import encode_text
 
 __all__ = ["clear_screen", "print_diagnostics", "safe_output", "unexpected", "write_document"]
 
@@ -99,7 +100,7 @@ def write_document(text: str) -> None:
         sys.stdout.write(text)
         return
     sys.stdout.flush()
-    sys.stdout.buffer.write(text.encode("utf-8", sys.stdout.errors or "backslashreplace"))
+    sys.stdout.buffer.write(encode_text(text))
 
 
 def print_diagnostics(diagnostics: Iterable[Diagnostic], out: TextIO) -> None:
@@ -107,7 +108,7 @@ def print_diagnostics(diagnostics: Iterable[Diagnostic], out: TextIO) -> None:
     from keepalive_py.config.tools.render import SourceLines, render_text
 
     lines = SourceLines(FileSystem())
-    color = out.isatty() and "NO_COLOR" not in os.environ
+    color = Colorizer(out).on
     for diagnostic in diagnostics:
         print(render_text(diagnostic, lines, color), file=out)
 

@@ -6,7 +6,6 @@ function of a module may return any, among them EPERM and ENOENT.
 
 from __future__ import annotations
 
-import difflib
 import errno
 import os
 import re
@@ -15,6 +14,7 @@ from dataclasses import dataclass
 
 from keepalive_py.client_address.modinfo import ModInfo
 from keepalive_py.config.blocks.toa import Parameter
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.syscalls import NUMBERS, processor
 
@@ -161,9 +161,9 @@ def unknown_parameter(module: str, info: ModInfo, parameters: Iterable[Parameter
     """Return an error for a parameter that the module does not have. The kernel would ignore it."""
     for parameter in parameters:
         if parameter.name not in info.parameters:
-            near = difflib.get_close_matches(parameter.name, info.parameters, 1)
+            near = nearest(parameter.name, info.parameters)
             known = ", ".join(info.parameters) or "none"
-            hint = f"did you mean {near[0]}?" if near else f"it has {known}"
+            hint = f"did you mean {near}?" if near else f"it has {known}"
             return ModuleRefused(module, f"it has no parameter {parameter.name}", hint)
     return None
 

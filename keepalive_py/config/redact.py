@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from keepalive_py.config.language.spelling import nearest
+from keepalive_py.config.language.spelling import LOOSE, nearest
 from keepalive_py.config.secret import HIDDEN
 
 __all__ = ["SECRET_KEYWORDS", "has_secret", "redact"]
@@ -31,6 +31,8 @@ __all__ = ["SECRET_KEYWORDS", "has_secret", "redact"]
 SECRET_KEYWORDS: Final = (
     "auth_pass", "header", "http_body", "http_header", "key", "password", "secret_option", "send", "url",
 )  # fmt: skip
+# Keywords that resemble those, and have no secret.
+_HARMLESS_KEYWORDS: Final = ("auth_hmac", "auth_type", "http_method", "regex_options")
 _PASSWORD_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
 _PASSWORD_SUFFIXES: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
 # A keyword of at least this length is unmistakable. A word that begins with it is that keyword with its value
@@ -99,7 +101,7 @@ Span = tuple[int, int]
 class _Likeness(enum.Enum):
     """How much a word looks like a secret keyword. The stronger the likeness, the more positions count."""
 
-    # A typo of a short keyword, or a capitalized word such as `Key`. Counts only as the first word of a line.
+    # A loose resemblance, or a capitalized word such as `Key`. Counts only as the first word of a line.
     FAINT = enum.auto()
     # A keyword that is also a word of prose, such as `key`. Counts except amid a comment or a quoted text.
     ORDINARY = enum.auto()
@@ -127,7 +129,9 @@ def _match_keyword(word: str) -> _KeywordMatch | None:
     nearest_keyword = nearest(lowered, SECRET_KEYWORDS) or ""
     if len(nearest_keyword) >= _DISTINCT_LENGTH or lowered.endswith(_PASSWORD_SUFFIXES):
         return _KeywordMatch(len(word), _Likeness.DISTINCT)
-    return _KeywordMatch(len(word), _Likeness.FAINT) if nearest_keyword else None
+    if lowered not in _HARMLESS_KEYWORDS and nearest(lowered, SECRET_KEYWORDS, LOOSE):
+        return _KeywordMatch(len(word), _Likeness.FAINT)
+    return None
 
 
 def _find_values(text: str) -> Iterator[Span]:

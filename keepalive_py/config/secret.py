@@ -12,8 +12,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, fields, is_dataclass
 from functools import lru_cache
 from typing import Any, Final
+from urllib.parse import unquote
 
-from keepalive_py.text import decode_text, encode_text
+from keepalive_py.text import encode_text
 
 __all__ = ["HIDDEN", "Secret", "hide", "hide_in_reply", "secrets_of"]
 
@@ -65,7 +66,8 @@ def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
         return text
     forms: set[str] = set()
     for secret in filter(None, secrets):
-        forms.update((secret, _percent_decode(secret)))  # a secret from a URL may be quoted in decoded form
+        # A secret from a URL may be quoted in decoded form.
+        forms.update((secret, unquote(secret, errors="surrogateescape")))
     # Longest first, so that hiding a short secret does not break up a longer one that contains it.
     for form in sorted(forms, key=len, reverse=True):
         text = _hide_one(text, form, whole_words_only=len(form) < shortest_part)
@@ -126,12 +128,6 @@ def secrets_of(value: Any) -> Iterator[str]:
         for declared in fields(value):
             if declared.compare:  # the other fields are bookkeeping, such as positions in the file
                 yield from secrets_of(getattr(value, declared.name))
-
-
-def _percent_decode(secret: str) -> str:
-    """Decode the percent escapes of a URL."""
-    data = re.sub(rb"%([0-9a-fA-F]{2})", lambda match: bytes([int(match[1], 16)]), Secret(secret).encode())
-    return decode_text(data)
 
 
 def _match_later_pieces(secret: str, text: str, position: int) -> int | None:

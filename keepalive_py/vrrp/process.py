@@ -174,7 +174,7 @@ def _preload_pyroute2(interfaces: InterfaceSettings) -> None:
     """Import pyroute2 if it will be needed. That is slow, and so is best done before any router runs."""
     has_links = any(instance.has_own_links for instance in interfaces.instances)
     if has_links or has_routes(interfaces):
-        with contextlib.suppress(ImportError):  # the main process reports it
+        with contextlib.suppress(ImportError):  # each use fails too, and reports it
             importlib.import_module("pyroute2")
 
 

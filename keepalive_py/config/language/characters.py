@@ -10,7 +10,7 @@ from typing import Final
 
 from keepalive_py.text import encode_text
 
-__all__ = ["clean_text", "misleading_characters", "name_of", "wide_encoding"]
+__all__ = ["NotUtf8", "clean_text", "misleading_characters", "name_of", "wide_encoding"]
 
 QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\uff02\uff07"
 INVISIBLE: Final = ("Zs", "Zl", "Zp", "Cf", "Cc")  # categories of Unicode
@@ -31,9 +31,18 @@ def wide_encoding(content: bytes) -> str:
     return ""
 
 
+class NotUtf8(ValueError):
+    """A file has another encoding. The message continues a sentence about the file."""
+
+
 def clean_text(content: bytes, errors: str = "strict") -> str:
-    """Decode a file without its byte order mark, and with LF as line end. Raises UnicodeDecodeError."""
-    text = content.decode(wide_encoding(content) or "utf-8-sig", errors)
+    """Decode a file without its byte order mark, and with LF as line end. Raises NotUtf8."""
+    if encoding := wide_encoding(content):
+        raise NotUtf8(f"is in {encoding}: save it as UTF-8")
+    try:
+        text = content.decode("utf-8-sig", errors)
+    except UnicodeDecodeError as error:
+        raise NotUtf8(f"is not UTF-8 at byte {error.start}") from None
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 

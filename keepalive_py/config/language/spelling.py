@@ -2,45 +2,19 @@
 
 from __future__ import annotations
 
+import difflib
 from collections.abc import Iterable
+from typing import Final
 
-__all__ = ["nearest"]
+__all__ = ["LOOSE", "nearest"]
 
-
-def nearest(name: str, candidates: Iterable[str]) -> str | None:
-    """Return the candidate with the fewest edits (insert, delete, change, swap neighbours).
-
-    Return None if even that candidate differs in more than a third of its letters. Ties are decided
-    alphabetically, so that the answer does not depend on the order of declaration."""
-    near = []
-    for candidate in candidates:
-        limit = _limit(candidate)
-        if abs(len(candidate) - len(name)) > limit:
-            continue
-        edits = _distance(name, candidate)
-        if edits <= limit:
-            near.append((edits, candidate))
-    if not near:
-        return None
-    _, best = min(near)
-    return best
+# The least similarity of two words: that of one wrong letter in four, or in three.
+CLOSE: Final = 0.75
+LOOSE: Final = 0.66
 
 
-def _limit(word: str) -> int:
-    return max(1, len(word) // 3)
-
-
-def _distance(one: str, other: str) -> int:
-    """Edit distance with transpositions (optimal string alignment)."""
-    previous: list[int] = []
-    row = list(range(len(other) + 1))
-    for i, a in enumerate(one, 1):
-        second_previous = previous
-        previous = row
-        row = [i]
-        for j, b in enumerate(other, 1):
-            edits = min(previous[j] + 1, row[j - 1] + 1, previous[j - 1] + (a != b))
-            if i > 1 and j > 1 and a == other[j - 2] and one[i - 2] == b:  # swapped neighbours
-                edits = min(edits, second_previous[j - 2] + 1)
-            row.append(edits)
-    return row[-1]
+def nearest(name: str, candidates: Iterable[str], similarity: float = CLOSE) -> str | None:
+    """Return the most similar candidate of about the same length, or None if none is similar enough."""
+    as_long = [each for each in candidates if abs(len(each) - len(name)) <= max(1, len(each) // 3)]
+    matches = difflib.get_close_matches(name, as_long, 1, similarity if len(name) > 3 else LOOSE)
+    return matches[0] if matches else None

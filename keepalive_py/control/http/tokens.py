@@ -21,7 +21,7 @@ from typing import Final, cast
 
 from keepalive_py.config.blocks.control import ControlApi
 from keepalive_py.config.keywords.teams import NAME, NAME_RULE
-from keepalive_py.config.language.characters import clean_text, misleading_characters
+from keepalive_py.config.language.characters import NotUtf8, clean_text, misleading_characters
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.control.http.caller import Caller, Role
@@ -81,8 +81,8 @@ def read_tokens(path: str) -> Tokens:
     except OSError as error:
         error_type = NoTokens if error.errno in (errno.ENOENT, errno.EACCES) else BadTokens
         raise error_type(f"{path}: {error.strerror}") from None
-    except UnicodeDecodeError:
-        raise BadTokens(f"{path}: not UTF-8 text") from None
+    except NotUtf8 as error:
+        raise BadTokens(f"{path} {error}") from None
     lines = [(number, words_of(line)) for number, line in enumerate(text.splitlines(), 1)]
     by_line = {number: parse_token(path, number, words) for number, words in lines if words}
     refuse_two_scopes(path, by_line)

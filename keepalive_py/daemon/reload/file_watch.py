@@ -69,8 +69,8 @@ WATCHED_EVENTS: list[type[FileSystemEvent]] = [
     events.FileDeletedEvent,
     events.FileModifiedEvent,
     events.FileMovedEvent,
-    # Since watchdog 7, a change of the mode has an event of its own. Older versions lack these two classes.
-    *filter(None, (getattr(events, name, None) for name in ("FileAttribEvent", "EventsLostEvent"))),
+    events.FileAttribEvent,
+    events.EventsLostEvent,
 ]
 
 

@@ -27,15 +27,15 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.script_check import ScriptChecker
 from keepalive_py.notify.security import ScriptPolicy
 from keepalive_py.system import disk
-from keepalive_py.system.python_lacks import lack_of_instance, lack_of_node
+from keepalive_py.system.python_lacks import lack_of_instance
 
 PYTHON_REMEDY = "do without that setting, or restart with a Python and an OpenSSL that have it"
 
 
 def check_python(loaded: Loaded) -> Loaded:
-    """Add an error for each feature that needs a module or an algorithm which this Python lacks.
+    """Add an error for each VRRP instance that needs an algorithm which this Python lacks.
 
-    A VRRP instance with such a feature waits in state FAULT.
+    Such an instance waits in state FAULT.
     """
     config = loaded.config
     if config is None:
@@ -44,8 +44,6 @@ def check_python(loaded: Loaded) -> Loaded:
     for name, instance in config.vrrp_instances.items():
         if lack := lack_of_instance(instance, config.global_defs):
             lacks.append((f"vrrp_instance {name}: {lack}", instance.where))
-    if lack := lack_of_node(config):
-        lacks.append((lack, None))
     errors = (
         Diagnostic(
             Severity.ERROR,

@@ -86,7 +86,7 @@ NO_FILE = {SourceProblem.MISSING, SourceProblem.NULL}
 LEFT_OUT = {
     "hmac-key": Problem("key_missing", "VRRP lacks a key of `auth_hmac`", severity=Urgency.CRITICAL),
     "bfd-password-file": Problem("key_missing", "a BFD session does not run", severity=Urgency.CRITICAL),
-    "python-lacks": Problem("python_lacks", "a module or algorithm is missing", severity=Urgency.CRITICAL),
+    "python-lacks": Problem("python_lacks", "an algorithm is missing", severity=Urgency.CRITICAL),
     "check-cannot-run": Problem("check_cannot_run", "a check is left out"),
 }
 
@@ -360,13 +360,13 @@ def source_with(candidate: Candidate, options: Options) -> Source:
     present = source_of(options)
     if not isinstance(present, Rendered) or options.template is None:
         return candidate
-    from keepalive_py.config.language.characters import clean_text
+    from keepalive_py.config.language.characters import NotUtf8, clean_text
     from keepalive_py.daemon.reload.rendering import render_limited
 
     try:
         texts = {path: clean_text(candidate.text) for path in present.files if candidate.replaces(path)}
-    except UnicodeDecodeError as error:
-        mistake = TemplateError(f"is not {error.encoding.upper()} at byte {error.start}", candidate.path)
+    except NotUtf8 as error:
+        mistake = TemplateError(str(error), candidate.path)
         return dataclasses.replace(present, error=mistake.diagnostic())
     inputs = TemplateInputs(texts, present.inputs.pools if present.inputs else {})
     return render_limited(options.template, options.values, node_of(options), inputs=inputs).among(candidate)

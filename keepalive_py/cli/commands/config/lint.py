@@ -25,7 +25,7 @@ from keepalive_py.cli.commands.config.check import (
 from keepalive_py.cli.input_files import read_input
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.keywords.forwarding import Tunnel, TunnelChecksum, TunnelType
-from keepalive_py.config.language.characters import clean_text
+from keepalive_py.config.language.characters import NotUtf8, clean_text
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.config.tools.render import as_json
@@ -98,7 +98,10 @@ def _services(args: argparse.Namespace) -> tuple[list[Found], list[Diagnostic]]:
             raise KeepaliveError(needs_linux("reading the IPVS table"))
         return from_table(asyncio.run(_read(args.namespace))), []
     content = encode_text(read_input(args.saved))
-    return from_ipvsadm(clean_text(content, "replace"), args.saved)
+    try:
+        return from_ipvsadm(clean_text(content, "replace"), args.saved)
+    except NotUtf8 as error:
+        raise KeepaliveError(f"{args.saved} {error}") from None
 
 
 async def _read(namespace: str | None) -> Table:
