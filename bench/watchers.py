@@ -19,7 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 
-def with_own(files: list[Path], changed: Callable[[], None]) -> None:
+def with_inotify(files: list[Path], changed: Callable[[], None]) -> None:
     from inotify_simple import INotify
 
     from keepalive_py.track_file.reading import CHANGES
@@ -45,7 +45,7 @@ def with_watchdog(files: list[Path], changed: Callable[[], None]) -> None:
     observer.start()
 
 
-WATCHERS = {"own": with_own, "watchdog": with_watchdog}
+WATCHERS = {"inotify_simple": with_inotify, "watchdog": with_watchdog}
 
 
 def megabytes() -> float:

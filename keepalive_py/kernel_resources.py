@@ -77,8 +77,6 @@ REPLICATION_TABLE: Final = _register_table(f"{PREFIX}_replication", Use.REPLICAT
 # These two tables are owned, and their names get a random suffix.
 DOCTOR_TABLE: Final = _register_table(f"{PREFIX}_doctor", Use.DOCTOR)
 CONNECTION_LOG_TABLE: Final = _register_table(f"{PREFIX}_log", Use.CONNECTION_LOG)
-# Release 0.5.0 chose local ports itself, in this table. The name is only needed to remove the table.
-FORMER_PORTS_TABLE: Final = f"{PREFIX}_ports"
 # For testing whether the kernel accepts certain rules. The transaction is never committed.
 TRIAL_TABLE: Final = f"{PREFIX}_trial"
 # The configuration can rename the next two tables, so they are recognized by the names of their chains. Each

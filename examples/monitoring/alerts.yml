@@ -241,12 +241,10 @@ groups:
           summary: "{{ $labels.service }} uses its sorry server on {{ $labels.instance }}"
           runbook: "docs/problems.md#no_server"
 
-      # A scrape with servers=false has only the counts of a service, and a node before 0.7 only the rows of servers.
+      # A scrape with servers=false has only the counts of a service.
       - alert: HalfOfAPoolDown
         expr: >-
-          (count by (instance, service) (keepalive_server_up == 0)
-            > on (instance, service) count by (instance, service) (keepalive_server_up) / 2
-            or max by (instance, service) (keepalive_service_servers_down > keepalive_service_servers / 2))
+          max by (instance, service) (keepalive_service_servers_down > keepalive_service_servers / 2)
           unless on (instance) keepalive:standby
         for: 5m
         labels: {severity: page}

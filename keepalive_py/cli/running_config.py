@@ -40,7 +40,7 @@ def read_running(options: Options, control: str, digest: str) -> Reading:
         return Reading(loaded)
     try:
         running, directory = _fetch_snapshot(control)
-    except (KeepaliveError, OSError) as error:  # an earlier release cannot make a copy
+    except (KeepaliveError, OSError) as error:
         why = str(error).partition("\n")[0]
         return Reading(loaded, warning=f"the files may differ from what runs, which cannot be read: {why}")
     with contextlib.chdir(directory):

@@ -93,7 +93,7 @@ def _successor_of(created: Row, drains: list[Row], control: str) -> Row | None:
 def _progress_of_addresses(drain: Row, successor: Row | None) -> Progress:
     is_watched = successor is not None and successor["state"] == "pending"
     # An address remains while this node announces it, and then while the routing daemon still exports it or
-    # has not been asked yet ("pending"). An older daemon sends no `exports`.
+    # has not been asked yet ("pending").
     exports = drain.get("exports", {})
     announced = []
     for address, state in drain["states"].items():

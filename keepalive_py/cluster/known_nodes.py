@@ -18,8 +18,7 @@ KNOWN_NODES: Final = "roster/"  # prefix of the keys; only their names count
 class KnownNodes:
     """The list of all nodes that were ever present, so that a dead node is shown as missing.
 
-    Each node has a key without a lease. A node also adds the keys of the others, because earlier releases do
-    not add their own.
+    Each node has a key without a lease. Each node adds the keys of all that are present.
     """
 
     def __init__(self, client: EtcdClient, present: Callable[[], Collection[str]]) -> None:

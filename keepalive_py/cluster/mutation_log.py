@@ -283,7 +283,7 @@ class MutationLog:
         if decision.action is Action.RECORD:
             await self._client.commit(expected, [_record_write(name, mutation)])
         elif decision.action is Action.RESTORE:
-            # Also write REPAIR_KEY. It tells the nodes of earlier releases that etcd has been repaired, so
+            # Also write REPAIR_KEY. It tells the other nodes that etcd has been repaired, so
             # that they do not write their own state back.
             writes = [
                 *await self._key_and_record_writes(name, mutation),

@@ -15,7 +15,7 @@ __all__ = ["DEFAULT_MARKER", "KNOWN_KEYS_MARKER"]
 # A template appends this comment to a line if the values lack the setting and the template has used its
 # default. cluster.conf.j2 does so for `protocol`, in the line below `virtual_server`. A reload looks for the
 # comment to detect a forgotten protocol (`daemon/reload/absences.py`). The template contains the text
-# literally, so that nodes of an older release can render it too.
+# literally.
 DEFAULT_MARKER: Final = "  # by default"
 
 # The warning about an unknown key in the values lists the known keys after this text, but only if the unknown

@@ -1,7 +1,6 @@
 """Leave VRRP to a `keepalived -P` that runs the same file, whichever of the two programs starts first.
 
-If both ran VRRP, each would remove the other's addresses. Such a pair exists because our first release had no
-VRRP, and its manual described this setup.
+If both ran VRRP, each would remove the other's addresses.
 """
 
 from __future__ import annotations

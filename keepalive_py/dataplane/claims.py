@@ -45,7 +45,7 @@ class Claim:
 
     @classmethod
     def decode(cls, raw: bytes) -> Claim:
-        """Return EVERYTHING for what cannot be read, such as the empty answer of an earlier release."""
+        """Return EVERYTHING for what cannot be read."""
         try:
             fields = json.loads(raw)
             return cls(frozenset(fields["services"]), str(fields["whole"]))

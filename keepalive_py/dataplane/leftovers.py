@@ -39,10 +39,7 @@ from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.nft_inventory import OwnTable
 from keepalive_py.kernel_resources import (
     ACCESS_TABLE,
-    FLUSH_GUARD,
-    FORMER_PORTS_TABLE,
     GROUPS_CHAINS,
-    PRIVATE,
     TABLES,
     Use,
 )
@@ -75,10 +72,7 @@ def _unneeded(config: Config, *, in_ipvs: bool) -> set[str]:
         # These tables count as needed here, because their own writers remove them.
         **dict.fromkeys((Use.FULLNAT, Use.GROUPS, Use.VRRP, Use.DOCTOR, Use.CONNECTION_LOG), True),
     }
-    # Tables that only earlier releases create. The flush guard of 0.3.0 is not tied to a socket, so it
-    # outlives its daemon.
-    legacy_tables = {FLUSH_GUARD.removesuffix(PRIVATE), FORMER_PORTS_TABLE}
-    return legacy_tables | {name for name, use in TABLES.items() if not needs[use]}
+    return {name for name, use in TABLES.items() if not needs[use]}
 
 
 class Leftovers(Component):

@@ -46,8 +46,8 @@ class Member(NamedTuple):
 def order_key(endpoint: Endpoint) -> str:
     """Return the sort key of a pool's servers.
 
-    Hashing schedulers need the same order on all nodes. Nodes of earlier releases sort the keys in etcd as
-    text, so this key is text too, and 10.0.0.10 comes before 10.0.0.9.
+    Hashing schedulers need the same order on all nodes. That includes nodes of 0.10.0, so the key
+    is text, and 10.0.0.10 comes before 10.0.0.9.
     """
     return str(endpoint)
 

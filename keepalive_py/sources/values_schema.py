@@ -35,7 +35,7 @@ __all__ = ["KeyPath", "WrongValue", "checked", "keys_of"]
 
 KeyPath = tuple[str | int, ...]
 
-AT_LEAST_ONE: Final = "AT_LEAST_ONE?"  # older releases take it for an optional key
+AT_LEAST_ONE: Final = "AT_LEAST_ONE?"
 OWN_PREFIX: Final = "x-"  # of keys that are not checked
 BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
 

@@ -35,7 +35,7 @@ Entries = Iterable[tuple[str, Json]]  # servers with their pools
 class PoolsFormat(Format):
     """The format of the JSON file, which stores its version in an unusual way.
 
-    Each field of the file is a pool, and earlier releases fail on a field that is not a list. So the version
+    Each field of the file is a pool, and 0.10.0 fails on a field that is not a list. So the version
     is stored as the name of an empty pool, `format_version N`, which no real pool can have:
 
         {"format_version 2": [], "web": [{"address": "10.0.0.7", "port": 80, "weight": 1}]}

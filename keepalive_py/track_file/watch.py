@@ -255,7 +255,7 @@ class Watch:
         """Return the files to read again after an event. If its directory is gone, also drop the watch."""
         if event.mask & flags.Q_OVERFLOW:  # events were lost, so any file may have changed
             return dict(self._files)
-        directories = {path for path, watch in self._directory_watches.items() if watch == event.watch}
+        directories = {path for path, watch in self._directory_watches.items() if watch == event.wd}
         gone = bool(event.mask & GONE)
         affected = {
             name: watched
@@ -263,7 +263,7 @@ class Watch:
             if _concerns(watched, directories, None if gone else event.name)
         }
         if gone:
-            self._on_directory_gone(directories, event.watch, affected.values())
+            self._on_directory_gone(directories, event.wd, affected.values())
         return affected
 
     def _on_directory_gone(self, directories: set[str], watch: int, affected: Iterable[WatchedFile]) -> None:

@@ -6,7 +6,7 @@
 from pathlib import Path
 
 HERE = Path(__file__).parent
-RELEASES = sorted(path.parent.name for path in HERE.glob("*/names.txt"))
+RELEASES = sorted(path.parent.name for path in HERE.glob("*/state"))
 LAST_RELEASE = "22a717c"
 CLUSTER_RELEASES = [release for release in RELEASES if (HERE / release / "etcd.json").exists()]
 

@@ -97,7 +97,6 @@ function stateOfNode(name, node, cluster) {
   if (cluster.maintenance?.node === name) return [cluster.maintenance.action, "held"];
   if (node.version_differs) return ["differs", "warn"];
   if (node.problem) return ["warning", "warn"];
-  if (node.has_critical_problem !== false) return ["present", "off"]; // an older release does not tell its problems
   if (node.addresses?.length) return ["serving", "ok"];
   return [node.standby?.length ? "standby" : "no address", "off"];
 }

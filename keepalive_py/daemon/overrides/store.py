@@ -260,7 +260,7 @@ class OverrideStore(Component):
     async def _save(self) -> bool:
         """Return whether the overrides are on the disk."""
         async with self._write_lock:
-            # Earlier releases keep the last override of each target, so the prevailing one comes last.
+            # In the stored file, the prevailing override of each target comes last.
             entries: list[Any] = []
             for key in self.overrides.by_key:
                 entries += (override.as_json() for override in reversed(self.overrides.all_of(key)))

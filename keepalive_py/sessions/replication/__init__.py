@@ -30,7 +30,7 @@ effects of lost messages.
 | `expiries` | pure: when the entries of UDP flows will expire |
 | `replicator`, `sender` | the main loops, and the sending of this node's changes |
 | `reconciler` | applies the changes of other members to conntrack |
-| `peer`, `server`, `messages`, `offsets`, `earlier_releases` | the protocol between the members |
+| `peer`, `server`, `messages`, `offsets` | the protocol between the members |
 | `table`, `rules`, `resets` | access to the kernel |
 | `rows` | interprets the entries that `table` reads: which are copies, and when each began |
 | `component`, `members`, `worker` | the part in the daemon, and the worker process that runs the rest |

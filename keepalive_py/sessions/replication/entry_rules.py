@@ -52,7 +52,7 @@ HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_
 CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 CLOSING_STATES: Final = HALF_CLOSED_STATES | CLOSED_STATES
 ACK_TIME: Final = 3  # s within which data is acknowledged or sent again
-UNKNOWN: Final = -math.inf  # a time, such as the timestamp of a copy from a release without timestamps
+UNKNOWN: Final = -math.inf  # a time, such as the timestamp of an entry without a label
 CLOCK_ERROR: Final = 0.15  # s by which a timestamp can change on its way through the members
 # Seconds by which a copy's timestamp can be late: it is the time at which an event was read.
 TIMESTAMP_DELAY: Final = 0.8

@@ -8,13 +8,13 @@ A *copy* is an entry for another node's connection that no packet has used here.
 its timestamp into its conntrack label. An entry is a copy in either of these cases:
 
 - It still expires when its label says. Any packet would have restarted the timeout.
-- It is established, has seen no ACK, and has no more time left than a copy gets. This finds the copies of
-  earlier releases, which have no label.
+- It is established, has seen no ACK, and has no more time left than a copy gets. This finds copies
+  without a label.
 
 The *timestamp* is the time at which a connection began. For an entry in use, it is the first that exists of:
 
 1. the timestamp in the label;
-2. the kernel's start time, which the connections of earlier releases lack;
+2. the kernel's start time, which connections lack that began before replication;
 3. for TCP, the time of the last packet.
 
 The start time and the values of the label are 0 in a row that lacks them. In an entry, a missing time is

@@ -4,7 +4,7 @@ The answers of real servers then reach either node, and a part of the new connec
 is withdrawn: both nodes see the same, and neither can know which of them has the wrong file.
 
 Each member sends its *exclusive* local addresses (`Kind.EXCLUSIVE`). The nodes of a VRRP pair may share
-theirs, because only the master uses them, so these are not sent. Releases up to 0.8 send none.
+theirs, because only the master uses them, so these are not sent.
 
 Without `bgp_announcer` and `local_range`, the members may be a healthy pair whose addresses another program
 moves. The problem is then only a warning.

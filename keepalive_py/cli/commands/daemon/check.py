@@ -14,7 +14,6 @@ from keepalive_py.cli.commands.daemon.describe import (
     recovery_progress,
     server_state,
     state_age,
-    state_of,
 )
 from keepalive_py.cli.commands.daemon.lists import service_option
 from keepalive_py.cli.control_options import asking, control_argument
@@ -100,7 +99,7 @@ def pool_lines(server: Row) -> Iterator[str]:
         if clients["ejection"]:
             yield f"it returns when it answers, from {timestamp(clients['ejection']['trial_at'])} on"
         yield f"handshakes of clients: {clients['begun']} begun, {clients['completed']} completed"
-    if state_of(server) == "kept":
+    if server["state"] == "kept":
         yield "its checks fail; depool_threshold keeps it in the pool, because too few servers are up"
     if server["suppressed"]:
         yield f"flapping (damping_half_life): penalty {server['penalty']:.1f}, back in the pool below 1.5"

@@ -1,7 +1,6 @@
 """Turn rows of the daemon's API into short texts for `status`, `services`, `servers` and `why`.
 
-A function that returns a pair returns (colour, text). The daemon may be of an older release, so newer fields
-are read with `get`.
+A function that returns a pair returns (colour, text).
 """
 
 from __future__ import annotations
@@ -86,7 +85,7 @@ def server_state(server: Row) -> tuple[str, str]:
     A server that is up shows its override, that it is only retained (its source has dropped it), or its slow
     start. A drained or disabled server whose checks fail is shown as down.
     """
-    state = state_of(server)
+    state = server["state"]
     if state == "up" and server["override"] is not None:
         return "yellow", OVERRIDE_STATES[server["override"]["action"]]
     if state == "up" and server.get("departure"):
@@ -98,28 +97,11 @@ def server_state(server: Row) -> tuple[str, str]:
     return STATES.get(state, ("yellow", state))
 
 
-def state_of(server: Row) -> str:
-    """Return the state that the daemon gives a server.
-
-    A daemon before 0.4 sends no state. It is then derived from the fields below.
-    """
-    if state := server.get("state"):
-        return str(state)
-    if server["kept_despite_failure"]:
-        return "kept"
-    if not server["alive"]:
-        return "down"
-    if server["suppressed"]:
-        return "suppressed"
-    # `pool_weight` is the weight before any override, or None for a server that is out of the pool.
-    return "waiting" if server["pool_weight"] is None else "up"
-
-
 def state_age(server: Row) -> float:
     """Return how many seconds ago the server came to the state of `server_state`."""
     if server["override"] is not None and server_state(server)[1] in OVERRIDE_STATES.values():
         return max(0.0, time.time() - float(server["override"]["created_at"]))
-    if state_of(server) == "ejected":
+    if server["state"] == "ejected":
         return max(0.0, time.time() - float(server["clients"]["ejection"]["ejected_at"]))
     age: float = server["age_seconds"]
     return age
@@ -127,13 +109,13 @@ def state_age(server: Row) -> float:
 
 def state_reason(server: Row) -> str:
     """Explain in a few words why a server is not simply up; "" if it is."""
-    if not server["alive"] and state_of(server) != "leaving":
+    if not server["alive"] and server["state"] != "leaving":
         return failed_check(server)
     if server["suppressed"]:
         return f"flapping: penalty {server['penalty']:.1f}"
     if server["override"] is not None:
         return override_author(server["override"])
-    if state_of(server) == "waiting" and server.get("awaits_dns"):
+    if server["state"] == "waiting" and server.get("awaits_dns"):
         return "DNS has not replied since the start"
     if reason := idle_reason(server):
         return reason
@@ -145,13 +127,13 @@ def state_reason(server: Row) -> str:
 
 def idle_reason(server: Row) -> str:
     """Explain why a healthy server without an override gets no connections; "" if it does."""
-    if state_of(server) == "ejected":
+    if server["state"] == "ejected":
         return f"its clients fail: {server['clients']['ejection']['text']}"
-    if state_of(server) == "standby":
+    if server["state"] == "standby":
         return "a backup server" if server["backup"] else "the backup servers are in use"
-    if server.get("departure") == "standing_in" and state_of(server) == "up":
+    if server.get("departure") == "standing_in" and server["state"] == "up":
         return RETAINED_REASON
-    return REASONS.get(state_of(server), "")
+    return REASONS.get(server["state"], "")
 
 
 def failed_check(server: Row) -> str:
