@@ -13,7 +13,6 @@ markdown_extensions:
   - toc: {permalink: true}
 not_in_nav: |
   /examples/
-  /guards.md
 validation:
   omitted_files: warn
   absolute_links: warn

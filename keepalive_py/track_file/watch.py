@@ -39,6 +39,10 @@ JOB_POLL_INTERVAL: Final = 0.05  # seconds between polls of a job that the disk 
 GONE: Final = flags.DELETE_SELF | flags.MOVE_SELF | flags.IGNORED
 MOUNTS: Final = "/proc/self/mountinfo"
 
+# At its first use, the library runs ldconfig(8) to find libc. That must not happen in a running event loop.
+with contextlib.suppress(OSError):
+    INotify().close()
+
 Report = Callable[[str, int], None]
 OnError = Callable[[str, str], None]
 

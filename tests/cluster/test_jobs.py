@@ -5,6 +5,7 @@ import contextlib
 import pytest
 from lab.jobs.history import play
 from lab.jobs.site import KINDS, SERVERS, VIPS, Site
+from releases import LAST_RELEASE
 from releases.installation import Installation
 
 from keepalive_py.lab.daemons import KeepalivePy
@@ -29,10 +30,8 @@ def test_each_success_has_its_effect(kind, tmp_path):
             assert play(site, seed)[1] == ""
 
 
-@pytest.mark.release(only=["7f074a8"])
-@pytest.mark.parametrize("release", ["7f074a8", "56a5c93", "22a717c"])
-def test_released_scripts_work_on_each_node_of_a_mixed_cluster(release, tmp_path):
-    programs = Installation(tmp_path / "venv", release).bin
+def test_released_scripts_work_on_each_node_of_a_mixed_cluster(tmp_path):
+    programs = Installation(tmp_path / "venv", LAST_RELEASE).bin
     with contextlib.closing(Site(tmp_path, "cluster", (None, programs))) as site:
 
         def gets_clients():

@@ -1,4 +1,4 @@
-"""A node of a release and one of this checkout share a cluster. Values that a node cannot read do no harm."""
+"""A node of the last release and one of this checkout share a cluster. Unreadable values do no harm."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from lab.cluster_nodes import SERVERS, cluster_block
-from releases import CLUSTER_RELEASES
+from releases import LAST_RELEASE
 from releases.installation import Installation
 from until import until
 
@@ -53,7 +53,7 @@ def operate(one, other, file, weight):
 
 
 def cover_an_override(new, old, weight):
-    """The old node knows one override for each server, and must get the prevailing one at all times."""
+    """Both nodes find the next override when the prevailing one expires."""
     create = partial(new.post, "/v1/overrides", server="10.0.0.1")
     create(action="weight", weight=9, reason="more memory")
     create(action="drain", reason="deployment")
@@ -61,18 +61,17 @@ def cover_an_override(new, old, weight):
     create(action="drain", reason="deployment", seconds=0.2)
     wait(lambda: [row["reason"] for row in old.get("/v1/overrides")["overrides"]], ["more memory"])
     wait(partial(weights, old), [9, weight])
-    old.delete("/v1/overrides", server="10.0.0.1")
+    old.delete("/v1/overrides", server="10.0.0.1", reason="more memory")
     wait(partial(weights, new), [weight, weight])
 
 
-@pytest.mark.parametrize("release", CLUSTER_RELEASES)
-async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
+async def test_each_node_follows_the_other(nodes, etcd, tmp_path):
     files = {name: tmp_path / f"{name}.conf" for name in ("old", "new")}
     more = {name: f"config_file {file}\nsettle_time 0\n" for name, file in files.items()}
     for file in files.values():
         file.write_text(SERVERS)
     (tmp_path / "main.conf").write_text(f"include {files['old']}\n" + cluster_block(etcd, "old", more["old"]))
-    program = Installation(tmp_path / "venv", release).bin / "keepalive-py"
+    program = Installation(tmp_path / "venv", LAST_RELEASE).bin / "keepalive-py"
     words = "-nlG -f main.conf -p p -c c --dataplane memory --control control --state-directory state"
     process = await asyncio.to_thread(subprocess.Popen, [program, *words.split()], cwd=tmp_path)
     try:
@@ -103,9 +102,8 @@ async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
         process.wait()
 
 
-@pytest.mark.parametrize("release", CLUSTER_RELEASES)
-async def test_a_cluster_is_upgraded_node_by_node_and_keeps_its_orders(release, etcd, tmp_path):
-    old, new = Installation(tmp_path / "venv", release).bin, Path(sys.executable).parent
+async def test_a_cluster_is_upgraded_node_by_node_and_keeps_its_orders(etcd, tmp_path):
+    old, new = Installation(tmp_path / "venv", LAST_RELEASE).bin, Path(sys.executable).parent
     homes, processes = [tmp_path / name for name in ("lvs1", "lvs2")], {}
     clients = [Client(str(home / "control")) for home in homes]
 

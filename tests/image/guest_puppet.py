@@ -223,7 +223,7 @@ def unnoticed(node: Node, peer: Node, name: str, script: str) -> str:
 
 
 def change_packages(first: Node, second: Node) -> None:
-    # `pidof` works neither with 0.9.0 nor with Debian's keepalived.
+    # `pidof` does not work with Debian's keepalived.
     manifest = (HERE / "node.pp").read_text().replace("pidof haproxy", "/usr/bin/pgrep -x haproxy")
     text = re.search(r'(?s)@\("END"\),\n(.*)\| END', manifest)[1]  # type: ignore[index]
     start_clients()
@@ -236,17 +236,16 @@ def change_packages(first: Node, second: Node) -> None:
     def perform(name: str, script: str) -> str:
         return unnoticed(first, second, name, script)
 
-    def go_down_and_up(history: str) -> str:
+    def go_down_and_up(history: str) -> None:
         pid = first.pid()
         first.run("systemctl disable keepalive-py")
         perform(f"downgrade {history}", f"{INSTALL} /srv/previous/*.deb")
-        assert re.search(r"running +0\.9\.0", first.run("keepalive-ctl version"))
-        notes = perform(f"upgrade {history}", f"{INSTALL} /srv/present/*.deb")
-        assert not re.search(r"running +0\.9\.0", first.run("keepalive-ctl version"))
+        assert re.search(r"running +0\.10\.0", first.run("keepalive-ctl version"))
+        perform(f"upgrade {history}", f"{INSTALL} /srv/present/*.deb")
+        assert not re.search(r"running +0\.10\.0", first.run("keepalive-ctl version"))
         assert first.run("systemctl is-enabled keepalive-py", 1) == "disabled"
         perform(f"remove the links {history}", "apt-get remove -y keepalive-py-keepalived")
         assert first.pid() == pid
-        return notes
 
     ineffective = f"sed -i 's/virtual_router_id 17/&\\ngarp_interval 0/' {CONFIG}"
     first.run(f"cp {CONFIG} /root; {ineffective}; keepalive-ctl reload", 1)
@@ -254,7 +253,7 @@ def change_packages(first: Node, second: Node) -> None:
     first.run(f"echo 'priorty 1' >>{CONFIG}; systemctl reload keepalived", 1)
     first.run(f"cp /root/keepalived.conf {CONFIG}; systemctl reload keepalived")
 
-    assert "also gets the options in /etc/default/keepalived" in go_down_and_up("without a takeover")
+    go_down_and_up("without a takeover")
     perform("install keepalived", f"{INSTALL} -o Dpkg::Options::=--force-confold keepalived")
     perform("return", "systemctl disable keepalived; keepalive-ctl takeover --back")
     wait_served(first, second)
@@ -263,7 +262,7 @@ def change_packages(first: Node, second: Node) -> None:
     perform("install the links", f"{INSTALL} keepalive-py-keepalived")
     assert first.run("systemctl is-enabled keepalive-py", 1) == "disabled"
     assert first.run("systemctl show --property=ExecStart keepalive-py | cut -d';' -f2") == command
-    assert "also gets the options" not in go_down_and_up("after a takeover")
+    go_down_and_up("after a takeover")
     with step("remove the daemon"):
         first.run("apt-get remove -y keepalive-py")
         wait_served(second, first)

@@ -2,7 +2,7 @@
 
     guest_releases.py taken-over|installed-alone DIRECTORY
 
-DIRECTORY has the packages in `present`, `0.8.0`, `0.7.0` and `keepalived`. The commands come from the manual.
+DIRECTORY has the packages in `present`, `0.10.0` and `keepalived`. The commands come from the manual.
 lb2 runs a copy of keepalived, so a restart on lb1 would move the address and cut the connections.
 """
 
@@ -19,7 +19,6 @@ from guest import HERE, UNIT, output, process, run, runs_keepalived, step
 from pair import shell
 
 DEFAULTS: Final = Path("/etc/default/keepalive-py")
-DROP_IN: Final = Path("/etc/systemd/system/keepalive-py.service.d/zz-takeover.conf")
 PACKAGES: Final = ("keepalive-py", "keepalive-py-keepalived", "keepalived")
 OWN_OPTION: Final = "--log-detail"
 
@@ -82,32 +81,19 @@ def taken_over() -> None:
     prepare("omega")
     shell("systemctl start keepalived")
     start_second_node()
-    shell("apt-get install -y ./0.8.0/keepalive-py_*.deb")
+    shell("apt-get install -y ./0.10.0/keepalive-py_*.deb")
     DEFAULTS.write_text(DEFAULTS.read_text().replace('DAEMON_ARGS="', f'DAEMON_ARGS="{OWN_OPTION} '))
     downgrade = written(DOWNGRADE, "apt-get")
 
     perform("takeover", "keepalive-ctl takeover")
-    perform("upgrade from 0.8.0", UPGRADE, "present")
+    perform("upgrade from 0.10.0", UPGRADE, "present")
     perform("upgrade keepalived", "apt-get install -y --reinstall keepalived")
     perform("install the links", "apt-get install -y ./keepalive-py-keepalived_*.deb", "present")
-    perform("downgrade to 0.8.0", downgrade, "0.8.0")
+    perform("downgrade to 0.10.0", downgrade, "0.10.0")
     perform("upgrade without options", "apt-get install -y ./keepalive-py*.deb </dev/null", "present")
     uptime = "keepalive-ctl status --json | grep uptime_seconds"
     reinstall = "apt-get install -y --reinstall ./keepalive-py_*.deb"
     perform("reinstall", f"sleep 5; SECONDS=0; {reinstall}; {uptime}; echo took $SECONDS", "present")
-
-    refusal = f"journalctl -u {UNIT} -o cat | grep 'Upgrade refused'"
-    perform("downgrade with an unknown option", f"{downgrade}; {refusal}", "0.7.0")
-    shell(f"cd present; {UPGRADE}")
-    perform("drain", written(DOWNGRADE, "keepalive-ctl drain"))
-    for file in (DEFAULTS, DROP_IN):
-        assert f"`{file}`" in DOWNGRADE
-        file.write_text(re.sub(r'"?--release-ipvs"?|--dont-release-ipvs', "", file.read_text()))
-    perform("restart", written(DOWNGRADE, "systemctl"))
-    perform("downgrade to 0.7.0", downgrade, "0.7.0")
-    shell(written(DOWNGRADE, "keepalive-ctl undrain"))
-    pair.wait_settled()
-    perform("upgrade from 0.7.0", UPGRADE, "present")
     return_to_keepalived()
 
 

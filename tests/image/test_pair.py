@@ -19,6 +19,7 @@ from typing import Any
 
 import pytest
 from isolation import for_download
+from releases import LAST_RELEASE
 from releases.conffiles import RELEASED, digests_below
 from releases.installation import require_history
 
@@ -28,7 +29,7 @@ ROOT = Path(__file__).parents[2]
 HERE = Path(__file__).parent
 CACHE = ROOT / "build/image"
 KERNEL = "/usr/bin/linux.uml"  # Debian's user-mode-linux
-RELEASES = {"0.8.0": "56a5c934", "0.7.0": "7f074a85"}
+RELEASES = {"0.10.0": LAST_RELEASE}
 OURS, LINKS = "keepalive-py", "keepalive-py-keepalived"
 STILL_DRAINED = 5  # an exit status of `undrain`
 
@@ -120,7 +121,7 @@ def assert_returned(steps: Steps) -> None:
     assert len({steps[name]["pid"] for name in names[:-1]}) == 1
 
 
-@pytest.mark.parametrize("revision", ["HEAD", RELEASES["0.8.0"]])
+@pytest.mark.parametrize("revision", ["HEAD", RELEASES["0.10.0"]])
 def test_the_conffiles_are_the_released_ones(revision: str, tmp_path: Path) -> None:
     conffiles = {}
     for package in packages_of(revision).glob("*.deb"):
@@ -139,11 +140,11 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
     present = package.name.split("_")[1].rpartition("+")[0].replace("~", ".")
 
     in_place = {
-        "takeover": ("0.8.0", OURS, "keepalived"),
-        "upgrade from 0.8.0": (present, OURS, "keepalived"),
+        "takeover": ("0.10.0", OURS, "keepalived"),
+        "upgrade from 0.10.0": (present, OURS, "keepalived"),
         "upgrade keepalived": (present, OURS, "keepalived"),
         "install the links": (present, OURS, LINKS),
-        "downgrade to 0.8.0": ("0.8.0", OURS, LINKS),
+        "downgrade to 0.10.0": ("0.10.0", OURS, LINKS),
         "upgrade without options": (present, OURS, LINKS),
         "reinstall": (present, OURS, LINKS),
     }
@@ -154,17 +155,6 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
     uptime, took = re.search(r'"uptime_seconds": (\d+).*\ntook (\d+)', steps["reinstall"]["output"]).groups()
     assert int(uptime) <= int(took), "another build of the same version has to replace the daemon"
 
-    refused = steps["downgrade with an unknown option"]
-    assert_unnoticed(refused)
-    assert refused["running"] == present
-    assert re.search("Unknown option --release-ipvs.*correct that before any restart", refused["output"])
-
-    for name in ("drain", "restart", "downgrade to 0.7.0"):
-        assert steps[name]["status"] == 0, steps[name]
-    assert (steps["downgrade to 0.7.0"]["masters"], steps["downgrade to 0.7.0"]["failed"]) == (["lb2"], 0)
-    assert_runs(steps["downgrade to 0.7.0"], "0.7.0", OURS, LINKS)
-    assert_unnoticed(steps["upgrade from 0.7.0"])
-    assert_runs(steps["upgrade from 0.7.0"], present, OURS, LINKS)
     assert_returned(steps)
 
 

@@ -1,4 +1,4 @@
-"""The nodes of a release are upgraded in place, one after the other, with open connections.
+"""The nodes of the last release are upgraded in place, one after the other, with open connections.
 
 Each node has its IPVS table, its real servers and a client in a network namespace of its own.
 """
@@ -12,7 +12,7 @@ from lab.cluster_nodes import cluster_block
 from lab.etcd import Etcd
 from lab.servers import Server
 from pyroute2 import netns
-from releases import CLUSTER_RELEASES
+from releases import LAST_RELEASE
 from releases.installation import Installation
 
 from keepalive_py import __version__
@@ -76,9 +76,8 @@ def wait(read, expected):
     equal(read, expected, within=LONG, what="the nodes")
 
 
-@pytest.mark.parametrize("release", CLUSTER_RELEASES)
-def test_orders_and_connections_stay(release, tmp_path):
-    etcd, installation = Etcd(tmp_path), Installation(tmp_path / "venv", release)
+def test_orders_and_connections_stay(tmp_path):
+    etcd, installation = Etcd(tmp_path), Installation(tmp_path / "venv", LAST_RELEASE)
     with ExitStack() as stack:
         etcd.start()
         stack.callback(etcd.close)

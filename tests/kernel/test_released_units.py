@@ -1,4 +1,4 @@
-"""The units and the FULLNAT demo of each release work unchanged with this checkout."""
+"""The units of each release, and the FULLNAT demo of the last, work unchanged with this checkout."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import runpy
 import pytest
 from lab.systemd import Systemd
 from lab.topology import VIP, Topology
-from releases import RELEASES
+from releases import LAST_RELEASE, RELEASES
 from releases.installation import source_of
 from test_traffic import until_served_by, virtual_server
 from test_units import LONG, UNIT, install
@@ -39,9 +39,8 @@ def test_the_units(release, tmp_path):
         assert systemd.run("systemctl", "is-active", "keepalive-py-realserver.service") == "active\n"
 
 
-@pytest.mark.parametrize("release", [release for release in RELEASES if release != "85abbdf"])  # it has none
-def test_the_fullnat_demo(release, capsys):
-    demo = runpy.run_path(str(source_of(release) / "examples/fullnat/demo.py"))
+def test_the_fullnat_demo(capsys):
+    demo = runpy.run_path(str(source_of(LAST_RELEASE) / "examples/fullnat/demo.py"))
     with demo["running_example"]() as example:
         demo["show"](example)
     assert capsys.readouterr().out.split("access logs")[1].count(" 172.16.0.7 ") == 3

@@ -1,8 +1,9 @@
-"""Each release is upgraded to this checkout under traffic."""
+"""Each release is replaced by this checkout under traffic: the last one in place, and all by a restart."""
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import subprocess
 import sys
@@ -46,6 +47,17 @@ WORDS = {"85abbdf": ("--roll-back", "rise")}
 pytestmark = pytest.mark.real_clock  # it counts the requests that come during an upgrade
 
 
+class AnyRelease(Control):
+    """A client that adds the present names of the times to the replies of the first release."""
+
+    def request(self, *arguments):
+        def rename(fields):
+            times = {"created_at": "since", "applied_at": "since", "expires_at": "until"}
+            return {name: fields[old] for name, old in times.items() if old in fields} | fields
+
+        return json.loads(json.dumps(super().request(*arguments)), object_hook=rename)
+
+
 class Node:
     """A release with three real servers, of which the third is down."""
 
@@ -59,7 +71,7 @@ class Node:
         options = ("-GI", "--strict", "--last-good", rollback, "--state-directory", f"{directory}/state")
         self.daemon = KeepalivePy(topology.node, directory, options=options)
         self.daemon.program = str(self.installation.bin / "keepalive-py")
-        self.control = Control(str(self.daemon.control), LONG)
+        self.control = AnyRelease(str(self.daemon.control), LONG)
 
     def configure(self, weight):
         servers = [self.topology.address(number) for number in (1, 2, 3)]
@@ -106,10 +118,10 @@ class Node:
         return self.topology.node.output(["ip", "-4", "-br", "address", "show", "kavip"]).split()[2:]
 
 
-@pytest.fixture(params=RELEASES)
-def node(request, tmp_path):
+@pytest.fixture
+def node(release, tmp_path):
     with contextlib.closing(Topology(servers=3)) as topology:
-        node = Node(topology, tmp_path, request.param)
+        node = Node(topology, tmp_path, release)
         yield node
         node.daemon.stop()
 
@@ -124,7 +136,9 @@ def by_restart(daemon):
 
 
 @pytest.mark.release(but=["85abbdf-*", f"{LAST_RELEASE}-in_place"])  # CI has the first release and the last
-@pytest.mark.parametrize("replace", [in_place, by_restart])
+@pytest.mark.parametrize(
+    ("release", "replace"), [(LAST_RELEASE, in_place), *((release, by_restart) for release in RELEASES)]
+)
 def test_an_upgrade_keeps_state_timers_and_connections(node, replace):
     began = time.monotonic()
     node.configure(weight=5)
@@ -188,9 +202,8 @@ def test_an_upgrade_keeps_state_timers_and_connections(node, replace):
 def test_no_name_of_the_features_with_a_kernel_is_lost(tmp_path):
     command = ["unshare", "-n", sys.executable, "-m", "releases.observed", tmp_path, "full"]
     output = subprocess.check_output(command, text=True, env={**os.environ, "PYTHONPATH": str(HERE.parent)})
-    for release in RELEASES:
-        lost = recorded_names(release, "names-with-kernel.txt") - set(output.splitlines())
-        assert not lost, "\n".join(sorted(lost))
+    lost = recorded_names("names-with-kernel.txt") - set(output.splitlines())
+    assert not lost, "\n".join(sorted(lost))
     files = list((tmp_path / "stored" / "state").rglob("*.json"))
     assert len(files) > 15
     assert [

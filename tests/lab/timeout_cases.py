@@ -5,6 +5,7 @@ import re
 import socket
 
 import pytest
+from releases import LAST_RELEASE
 from releases.installation import Installation
 
 from keepalive_py.lab.waiting import equal, eventually
@@ -17,7 +18,7 @@ __all__ = [
     "test_a_closed_connection_keeps_its_entry_for_a_minute_and_a_half_closed_one_as_on_the_host",
     "test_a_connection_keeps_the_port_of_its_client_if_that_is_free",
     "test_a_new_kind_of_service_leaves_open_flows_their_timeouts",
-    "test_an_upgrade_from_ports_in_turn_keeps_connections_and_removes_their_table",
+    "test_an_upgrade_keeps_connections_and_their_timeouts",
 ]
 ONE = {"a": 1}
 TCP_AND_UDP = (service(weights=ONE), service(weights=ONE, protocol="UDP"))
@@ -123,9 +124,7 @@ def test_a_new_kind_of_service_leaves_open_flows_their_timeouts(chain):
     assert entry_of(chain, local_port(flow), "udp")[1] > 200
 
 
-def test_an_upgrade_from_ports_in_turn_keeps_connections_and_removes_their_table(chain, tmp_path):
-    def tables():
-        return chain.node.output(["nft", "list", "tables"])
+def test_an_upgrade_keeps_connections_and_their_timeouts(chain, tmp_path):
 
     def rules():
         """Read the text, because nft 1.0.6 can cut its JSON short at an owned table."""
@@ -140,17 +139,15 @@ def test_an_upgrade_from_ports_in_turn_keeps_connections_and_removes_their_table
         assert timeouts
         return sorted(digests), sorted(timeouts)
 
-    installation = Installation(tmp_path / "installation", "349945e")
+    installation = Installation(tmp_path / "installation", LAST_RELEASE)
     chain.daemon.program = str(installation.bin / "keepalive-py")
     chain.run(*TCP_AND_UDP, service(6, weights=ONE))
-    assert "keepalive_py_ports" in tables()
     flow = chain.connect(protocol="UDP")
     connections = [flow, *(chain.connect(VIP[version]) for version in (4, 6) for _ in range(10))]
     ports = [local_port(connection) for connection in connections]
 
     installation.upgrade()
     chain.daemon._call_and_wait(lambda: chain.daemon.send(UPGRADE_SIGNALS[0]), "Startup complete")
-    eventually(lambda: "keepalive_py_ports" not in tables(), within=30, what=chain.daemon.tail)
     assert [local_port(connection) for connection in connections] == ports
     assert entry_of(chain, ports[0], "udp")[1] > 200
     assert ask(chain.connect())[0] == "a"

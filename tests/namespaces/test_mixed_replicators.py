@@ -1,12 +1,11 @@
-"""A replicator of a release and one of this checkout copy each other's connections, and their ends."""
+"""A replicator of the last release and one of this checkout exchange connections and their ends."""
 
 from __future__ import annotations
 
 import subprocess
 import time
 
-import pytest
-from releases import CLUSTER_RELEASES
+from releases import LAST_RELEASE
 from releases.installation import Installation
 from test_replicators import TIMEOUT, pair, records  # noqa: F401
 
@@ -42,15 +41,14 @@ def open_ones(node):
     return node.namespace.output(["conntrack", "-L", "--dst-nat"]).count("ESTABLISHED")
 
 
-@pytest.mark.parametrize("release", CLUSTER_RELEASES)
-def test_both_get_copies(release, pair, tmp_path):  # noqa: F811
+def test_both_get_copies(pair, tmp_path):  # noqa: F811
     old, new = pair
     entries = records(30)
     old.add(entries[: len(entries) // 3])
     new.add(entries[len(entries) // 3 :])
     old.table.close()  # only one socket can have its group of nflog
     command = [
-        Installation(tmp_path / "venv", release).bin / "python",
+        Installation(tmp_path / "venv", LAST_RELEASE).bin / "python",
         "-Ic",
         REPLICATOR.format(old.settings),
     ]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from lab.chain import CHECK, POOLS, Chain, service
-from releases import RELEASES
+from releases import LAST_RELEASE
 from releases.installation import ROOT, Installation
 
 from keepalive_py.control.resources import RESOURCES
@@ -62,7 +62,7 @@ def package(tmp_path):
 
 @pytest.fixture
 def chain(tmp_path, package):
-    installation = Installation(tmp_path / "venv", RELEASES[0])
+    installation = Installation(tmp_path / "venv", LAST_RELEASE)
     shutil.copy(ROOT / "setup.cfg", package.parent)
     installation.upgrade(package.parent)
     built = Chain(tmp_path, "auto")

@@ -20,6 +20,7 @@ from lab.saved_rulesets import (
     run_trial,
 )
 from lab.systemd import UNITS
+from releases import LAST_RELEASE
 from releases.installation import Installation
 
 from keepalive_py.dataplane.nftables import saved_flowtable
@@ -108,12 +109,11 @@ def test_a_node_with_only_vrrp_removes_what_a_boot_has_brought_back(chain):
         chain.ctl("clean-up", "--state-directory", str(chain.daemon.directory))
 
 
-def test_an_upgrade_takes_the_tables_of_0_3_over(chain, tmp_path):
-    installation = Installation(tmp_path / "installed", "401787d")
+def test_an_upgrade_takes_the_tables_of_the_last_release_over(chain, tmp_path):
+    installation = Installation(tmp_path / "installed", LAST_RELEASE)
     chain.daemon.program = str(installation.bin / "keepalive-py")
     clients = chain.add_clients(6, range(16, 21))
     chain.run(group("deny", CLIENT[4]), service(4, 80, DENY), service(6, 80, PERSISTENT))
-    assert "keepalive_py_flush_guard" in firewall.tables(chain.node)
     servers, kept = servers_of(chain, clients), chain.connect(VIP[6])
     with trying(chain) as connected:
         installation.upgrade()

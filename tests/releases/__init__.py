@@ -1,15 +1,16 @@
-"""What each release has promised: a directory with its public names and the data that it stored.
+"""What each release has stored, and the public names and links of the last one.
 
-`record COMMIT` adds one. Never edit those directories: a name that is lost gets an alias.
+`record COMMIT` adds a directory. Never edit stored data. Remove a name only with a step in the changelog.
 """
 
 from pathlib import Path
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/state"))
-LAST_RELEASE = "22a717c"
+LAST_RELEASE = "389cb72"
 CLUSTER_RELEASES = [release for release in RELEASES if (HERE / release / "etcd.json").exists()]
+BEFORE_UPGRADES_IN_PLACE = "22a717c"  # 0.9.0, which needs a restart
 
 
-def recorded_names(release, file="names.txt"):
-    return set((HERE / release / file).read_text().splitlines())
+def recorded_names(file="names.txt"):
+    return set((HERE / LAST_RELEASE / file).read_text().splitlines())

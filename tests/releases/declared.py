@@ -1,4 +1,4 @@
-"""The public names that the code declares. Runs with the package of any release."""
+"""The public names that the code declares. Runs with the package of the release that is recorded."""
 
 from __future__ import annotations
 
@@ -36,8 +36,7 @@ def declared_names():
     yield from command_names(ctl.argument_parser(), "command")
     yield from keyword_names(language(REGISTRY).top, "")
     yield from route_names()
-    full_name = getattr(metrics, "full_name", lambda name: metrics.PREFIX + name)
-    yield from (f"metric {full_name(name)} {kind}" for name, (kind, _) in metrics.FAMILIES.items())
+    yield from (f"metric {metrics.full_name(name)} {kind}" for name, (kind, _) in metrics.FAMILIES.items())
     yield from (f"event {kind}" for kind in event_kinds())
     yield from (f"reason {reason.value}" for reason in testing.Reason)
     yield from template_names()

@@ -1,7 +1,6 @@
 """The public names that a running daemon shows: fields of the API, of `--json` and of the log, and labels.
 
-Runs with the package of any release. `full` adds the features that need root, IPVS, etcd and a network
-namespace of their own.
+`full` adds the features that need root, IPVS, etcd and a network namespace of their own.
 """
 
 from __future__ import annotations
@@ -276,7 +275,6 @@ class Observation:
         self.add("dump", json.loads(dump.read_text()))
 
     def ask(self, request, body=None, *, keep=True):
-        """Send a request without the client of keepalive-ctl, which completes replies."""
         with contextlib.closing(UnixConnection(self.control, TIMEOUT)) as connection:
             connection.request(
                 *request.split(),

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 from lab.vrrp_pair import Pair
 from lab.vrrp_scenarios import instance
+from releases import LAST_RELEASE
 from releases.installation import source_of
 
 import keepalive_py
@@ -167,8 +168,7 @@ def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
 
 def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
-    shutil.copytree(source_of("fefd33a") / "keepalive_py", release / "keepalive_py")
-    (release / "keepalive_py/_version.py").write_text('version = __version__ = "0.1.0"\n')
+    shutil.copytree(source_of(LAST_RELEASE) / "keepalive_py", release / "keepalive_py")
     installed.symlink_to(release)
     node = pair.a
     node.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
@@ -207,10 +207,9 @@ def start_with_bfd(pair):
 
 
 @pytest.mark.release
-def test_bfd_sessions_continue_from_and_to_a_release_that_has_them_in_its_main_process(pair, tmp_path):
+def test_bfd_sessions_continue_from_and_to_the_last_release(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
-    shutil.copytree(source_of("22a717c") / "keepalive_py", release / "keepalive_py")
-    (release / "keepalive_py/_version.py").write_text('version = __version__ = "0.9.0"\n')
+    shutil.copytree(source_of(LAST_RELEASE) / "keepalive_py", release / "keepalive_py")
     installed.symlink_to(ROOT)
     pair.a.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
     start_with_bfd(pair)
@@ -219,7 +218,7 @@ def test_bfd_sessions_continue_from_and_to_a_release_that_has_them_in_its_main_p
         installed.unlink()
         installed.symlink_to(source)
         upgrade_in_place(pair.a)
-    assert pair.a.daemon.lines().count("Starting Keepalive_py v0.9.0") == 1
+    assert pair.a.daemon.lines().count("Starting Keepalive_py v0.10.0") == 1
     wait(lambda: len(list(children(pair.a.daemon.pid))) == 2)  # VRRP and BFD
     assert changes(pair) == before
     pair.a.daemon.stop()

@@ -9,9 +9,11 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 
+from releases import LAST_RELEASE
+
 from keepalive_py.lab.waiting import LabError
 from lab.announcements.histories import generate
-from lab.announcements.properties import LAST_RELEASE, compare, doubtful_part, play
+from lab.announcements.properties import compare, doubtful_part, play
 from lab.announcements.violations import Violation
 
 

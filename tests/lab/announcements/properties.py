@@ -7,6 +7,8 @@ import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
+from releases import LAST_RELEASE
+
 from keepalive_py.lab.waiting import LabError, eventually
 from lab.announcements.alerts import firing_alerts, scrape
 from lab.announcements.fabric import FabricSite
@@ -24,7 +26,6 @@ from lab.announcements.incidents import PROMISED_GAP, play_incidents
 from lab.announcements.site import BYSTANDER_PORT, PORTS, answers
 from lab.announcements.violations import Violation, becomes_true
 
-LAST_RELEASE = "7f074a8"
 VERDICT_TIME = 30.0  # s for the checks to follow their servers
 ROUTE_TIME = 15.0  # s for the switches to follow a verdict
 STEADY_TIME = 2.5  # s for which right routes must stay; longer than `announce_after` and `hold_down`

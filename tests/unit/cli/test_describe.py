@@ -9,6 +9,7 @@ import pytest
 from keepalive_py.cli.commands.daemon.describe import server_state, service_state, state_age, state_reason
 
 UP = {
+    "state": "up",
     "alive": True,
     "kept_despite_failure": False,
     "suppressed": False,
@@ -34,12 +35,12 @@ DRAIN = {"action": "drain", "by": "root", "reason": "new kernel", "created_at": 
     ("more", "word"),
     [
         ({}, "up"),
-        ({"alive": False, "pool_weight": None}, "down"),
-        ({"alive": False, "kept_despite_failure": True}, "kept"),
-        ({"suppressed": True, "pool_weight": None}, "damped"),
+        ({"alive": False, "state": "down"}, "down"),
+        ({"alive": False, "state": "kept"}, "kept"),
+        ({"state": "suppressed"}, "damped"),
         ({"slow_start_percent": 40}, "starting"),
         ({"override": {"action": "drain"}, "slow_start_percent": 40}, "drained"),
-        ({"pool_weight": None}, "waiting"),
+        ({"state": "waiting"}, "waiting"),
     ],
 )
 def test_the_state_of_a_server(more: dict[str, object], word: str) -> None:
@@ -79,7 +80,7 @@ def test_a_service_whose_servers_operators_took_is_not_well() -> None:
         ({"effective_weight": 0, "configured_weight": 0}, ""),
         ({"suppressed": True, "penalty": 3.24}, "flapping: penalty 3.2"),
         ({"override": DRAIN}, "by root: new kernel"),
-        ({"pool_weight": None}, "the sorry server is in use"),
+        ({"state": "waiting"}, "the sorry server is in use"),
         ({"slow_start_percent": 40}, "slow start, 40 %"),
     ],
 )
@@ -90,4 +91,4 @@ def test_why_a_server_is_so(more: dict[str, object], words: str) -> None:
 def test_since_when() -> None:
     """A server that was drained just now was up for long before."""
     assert state_age({**UP, "override": {**DRAIN, "created_at": time.time() - 5}}) == pytest.approx(5, abs=1)
-    assert state_age({**UP, "alive": False, "override": DRAIN}) == 60.0
+    assert state_age({**UP, "alive": False, "state": "drained", "override": DRAIN}) == 60.0

@@ -5,7 +5,6 @@ import subprocess
 import sys
 
 import pytest
-from keepalive_py.cli.former_names import add_former_names
 
 from keepalive_py.cli import ctl
 from keepalive_py.cli.help import TASKS
@@ -25,16 +24,16 @@ def described(parser):
 
 
 def command(word, *, chosen):
-    add_former_names(parser := ctl.argument_parser(chosen))
+    parser = ctl.argument_parser(chosen)
     return described(below(parser)[word])
 
 
-@pytest.mark.parametrize("word", [*WORDS, "check", "genhash"])
+@pytest.mark.parametrize("word", WORDS)
 def test_a_command_is_the_same_as_in_the_whole_parser(word):
     assert command(word, chosen=word) == command(word, chosen="")
 
 
-def test_only_the_groups_with_former_names_import_all_files():
+def test_only_the_large_groups_import_all_files():
     everything = list(ctl.commands())
     assert {word for word in WORDS if list(ctl.commands(word)) == everything} == {"config", "announcer"}
 
@@ -42,10 +41,10 @@ def test_only_the_groups_with_former_names_import_all_files():
 @pytest.mark.slow
 @pytest.mark.parametrize("group", ["config", "announcer"])
 def test_a_command_of_a_group_imports_one_file(group):
-    add_former_names(whole := ctl.argument_parser())
+    whole = ctl.argument_parser()
     files = {each.name: file for file in ctl.FILES for each in ctl.commands_of(file)}
     for word, parser in below(below(whole)[group]).items():
-        add_former_names(partial := ctl.argument_parser(group, word))
+        partial = ctl.argument_parser(group, word)
         assert described(below(below(partial)[group])[word]) == described(parser)
         if file := files.get(f"{group} {word}"):
             assert tuple(ctl.commands(group, word)) == ctl.commands_of(file)

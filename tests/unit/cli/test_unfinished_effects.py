@@ -22,14 +22,6 @@ def test_toa_persist_changes_only_the_next_boot(tmp_path, capsys, options, note)
     assert note in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("command", ["drain", "undrain"])
-def test_a_saved_drain_waits_for_the_daemon(tmp_path, capsys, command):
-    assert (
-        ctl.main([f"--control={tmp_path}/none", "announcer", command, f"--state-directory={tmp_path}"]) == 0
-    )
-    assert "no address changes before its next start" in capsys.readouterr().err
-
-
 def test_the_status_of_a_killed_announcer_is_only_a_record(tmp_path, capsys):
     state = StateDirectory(str(tmp_path))
     state.save(STATUS_FILE, {"running": True})

@@ -15,7 +15,7 @@ from keepalive_py.sources.capture import ConfigSnapshot, SnapshotSource
 
 CONFIG = "# web\nglobal_defs {\nrouter_id lb1\n}\n"
 RULES = "-A -t 192.0.2.10:80 -s rr\n-a -t 192.0.2.10:80 -r 10.0.0.1:80\n"
-ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-be", "utf-32"]
+WIDE_ENCODINGS = ["utf-16", "utf-16-be", "utf-32"]
 
 
 def messages(content):
@@ -45,8 +45,8 @@ def test_comments_and_quoted_text_may_have_such_characters():
     assert messages(text.encode()) == messages(text.encode("gbk")) == []
 
 
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_tokens(encoding, tmp_path):
+def test_tokens(tmp_path):
+    encoding = "utf-8-sig"
     file = tmp_path / "tokens"
     file.touch(0o600)
     file.write_text(f"# clients\rgrafana read-only {'t' * 20}\r", encoding)
@@ -56,9 +56,21 @@ def test_tokens(encoding, tmp_path):
         read_tokens(str(file))
 
 
-@pytest.mark.parametrize("encoding", ENCODINGS)
-def test_a_rule_without_a_method_is_direct_routing(encoding, tmp_path, capsys):
-    (tmp_path / "rules").write_text(RULES.replace("\n", "\r"), encoding)
+@pytest.mark.parametrize("encoding", WIDE_ENCODINGS)
+def test_a_wide_encoding_is_refused_by_its_name(encoding, tmp_path, capsys):
+    file = tmp_path / "file"
+    file.touch(0o600)
+    file.write_text(RULES, encoding)
+    refusal = f"is in {encoding[:6].upper()}"
+    with pytest.raises(BadTokens, match=refusal):
+        read_tokens(str(file))
+    for words in (["import", "--from"], ["render", "-t"], ["render", "-t", "cluster.conf.j2", "-v"]):
+        assert main(["config", *words, str(file)]) != 0
+        assert refusal in capsys.readouterr().err
+
+
+def test_a_rule_without_a_method_is_direct_routing(tmp_path, capsys):
+    (tmp_path / "rules").write_text(RULES.replace("\n", "\r"), "utf-8-sig")
     assert main(["config", "import", "--from", str(tmp_path / "rules")]) == 0
     assert "lb_kind DR" in capsys.readouterr().out
 

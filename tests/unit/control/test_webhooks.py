@@ -89,7 +89,7 @@ async def test_an_event_arrives(rig: Rig, receiver: Any) -> None:
     (event,) = post["events"]
     assert {**event, "at": 0} == {
         "id": rig.journal.id_of(2), "at": 0, "kind": "kind", "reason": "refused",
-        "service": "web", "vs": "web", "text": "told",
+        "service": "web", "text": "told",
     }  # fmt: skip
     assert receiver.headers[0]["Authorization"] == "Bearer x"
     await until(lambda: rig.state["sent"] == 1)

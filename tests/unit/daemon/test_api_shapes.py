@@ -8,7 +8,6 @@ import json
 import pytest
 from daemon_rig import virtual_server
 from jsonschema import Draft202012Validator
-from keepalive_py.aliases import fields as aliases
 from lab.needs import ISOLATION
 from test_team_tokens import ADMIN, FOREIGN, OWN, SHARED, SHOP, TEXT, remote  # noqa: F401  a fixture
 
@@ -33,9 +32,6 @@ virtual_server fwmark 7 {
     }
 }
 """
-FORMER_NAMES = {
-    name for shape in vars(aliases).values() if type(shape) is aliases.Shape for name in shape.names
-}
 OPEN = ("Error", "Snapshot", "Event", "ListedEvent")  # they say that they have further fields
 
 
@@ -51,7 +47,6 @@ def closed_components():
     components = copy.deepcopy(DOCUMENT["components"])
     for name, schema in components["schemas"].items():
         if name not in OPEN:
-            schema["properties"] = {**dict.fromkeys(FORMER_NAMES, True), **schema["properties"]}
             schema["additionalProperties"] = False
     return components
 

@@ -153,6 +153,6 @@ def test_the_command_waits_for_what_is_unknown_and_notices_the_end_of_its_drain(
     args = argparse.Namespace(server=A, json=False)
     assert wait_drained(Replies({**drain, "remaining": None, "obstacle": "why"}), args, 0.0, [drain]) == 1
     assert "unknown (why)" in capsys.readouterr().err
-    assert wait_drained(Replies(drain), args, 0.0, [drain]) == 0  # an older daemon
+    assert wait_drained(Replies({**drain, "remaining": 0}), args, 0.0, [drain]) == 0
     with pytest.raises(KeepaliveError, match="no longer drained"):
         wait_drained(Replies(), args, 0.0, [drain])

@@ -60,7 +60,7 @@ async def test_servers_and_services(start: Start) -> None:
     assert (found[key("server_up", **up)], found[key("server_weight", **up)]) == (1, 1)
     assert found[key("server_active_connections", **up)] == 3
     assert found[key("server_bytes_total", direction="out", **up)] == 200
-    assert found[key("check_up", check="TCP_CHECK", index="0", place="0", **down)] == 0
+    assert found[key("check_up", check="TCP_CHECK", index="0", **down)] == 0
     assert found[key("transitions_total", kind="server_down", reason="refused")] == 1
     assert found[key("process_start_time_seconds")] == round(rig.runtime.started_at, 3)
     applied_at = round(rig.runtime.reloader.applied_at, 3)
@@ -105,7 +105,6 @@ def test_the_announcer() -> None:
         key("bgp_session_established", session="tor1", neighbour="10.0.0.9"): 1,
         key("bgp_session_needed", session="tor1", neighbour="10.0.0.9"): 1,
         key("bgp_export_mismatches"): 1,
-        key("announcer_disagreements"): 1,
     }
 
 

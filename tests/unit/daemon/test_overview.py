@@ -67,7 +67,6 @@ async def test_each_state_of_a_server(mock_daemon: StartDaemon) -> None:
         "total": 3,
         "alive": 2,
         "kept_despite_failure": 0,
-        "held": 0,
         "suppressed": 0,
     }
     assert found["announcer"] is None

@@ -1,14 +1,14 @@
-"""Each link into the manual that this version or a release prints leads to a page and its anchor."""
+"""Each link into the manual that this version or the last release prints leads to a page and its anchor."""
 
 import re
 from functools import cache
 from pathlib import Path
 
 import pytest
+from releases import recorded_names
 from releases.links import printed_links
 
 ROOT = Path(__file__).parents[3]
-RELEASES = sorted(path.parent for path in ROOT.glob("tests/releases/*/names.txt"))
 
 
 @cache
@@ -33,9 +33,8 @@ def test_the_links_of_this_version_lead_somewhere():
     assert list(filter(is_broken, links)) == []
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_the_links_of_a_release_lead_somewhere(release):
-    assert list(filter(is_broken, (release / "links.txt").read_text().split())) == []
+def test_the_links_of_the_last_release_lead_somewhere():
+    assert list(filter(is_broken, recorded_names("links.txt"))) == []
 
 
 def test_a_missing_page_or_anchor_is_noticed():

@@ -61,7 +61,7 @@ def test_only_the_latest_ends_are_remembered(monkeypatch):
     journal = Journal()
     for port in range(100):
         journal.note([ends(port)], EndTime(port, port))
-    assert list(journal.ended_since(0)) == list(map(ends, range(80, 100)))
+    assert set(journal.look_up(list(map(ends, range(100))))) == set(map(ends, range(80, 100)))
 
 
 def test_a_late_end_needs_no_look_at_the_table_until_later_timestamps_are_forgotten(monkeypatch):

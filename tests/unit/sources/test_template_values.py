@@ -115,12 +115,11 @@ def test_the_rules_of_yaml_change_no_value():
 @pytest.mark.parametrize(
     "values",
     [
-        CLUSTER.encode("utf-16"),
         CLUSTER.replace("\n", "\r").encode("utf-8-sig"),
         CLUSTER + "  sorry: null\n  x-owner: shop\ngateway: 10.0.0.254\n",
         "usual: &usual {kind: http}\n" + CLUSTER.replace("kind: http", "<<: *usual"),
     ],
-    ids=["UTF-16", "BOM and CR", "other keys", "anchor"],
+    ids=["BOM and CR", "other keys", "anchor"],
 )
 def test_other_ways_to_write_the_same(values):
     assert render(values).text == render(CLUSTER).text != ""

@@ -65,7 +65,6 @@ def test_the_json_form_has_the_fields(pipe: tuple[int, int]) -> None:
         "level": "info",
         "message": "Adding service",
         "service": "[10.0.0.1]:tcp:80",
-        "vs": "[10.0.0.1]:tcp:80",
         "reason": "timeout",
     }
 

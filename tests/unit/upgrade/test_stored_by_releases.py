@@ -275,10 +275,9 @@ async def test_each_value_of_etcd_is_read(release, state):
 
 
 def test_a_newer_handover_is_refused(monkeypatch):
-    upgrade.check_handover()  # the first releases name no version
     monkeypatch.setenv(upgrade.HANDOVER.name, '{"format_version": 99}')
     with pytest.raises(KeepaliveError, match="newer version"):
-        upgrade.check_handover()
+        upgrade.read_handover()
 
 
 @pytest.mark.slow
