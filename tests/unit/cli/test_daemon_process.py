@@ -455,16 +455,14 @@ def asked(port: int, token: str) -> int:
     ],
 )
 def test_the_check_before_an_upgrade_agrees_with_the_start(daemon, text, options, cause):
-    """The parent has the same command line, as a daemon of any release has."""
-    parent = (
-        "import subprocess, sys\n"
-        "if '--config-test' not in sys.argv: sys.exit(subprocess.call([*sys.orig_argv, '--config-test']))\n"
-        "from keepalive_py.__main__ import run; run()"
-    )
     daemon.config.write_text(daemon.config.read_text() + text)
     words = daemon.command("-n", f"-g{daemon.log}", f"--state-directory={daemon.directory}/state", *options)
     check = subprocess.run(
-        [sys.executable, "-c", parent, *words[3:]], capture_output=True, text=True, timeout=PATIENCE
+        [*words, "--config-test"],
+        env=os.environ | {upgrade.HANDOVER.name: "{}"},
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE,
     )
 
     assert check.returncode == (2 if cause else 0), check
