@@ -95,7 +95,7 @@ class Node:
     def override(self, action="drain", **fields):
         """Return when it ends."""
         reply = self.control.post("/v1/overrides", action=action, **fields)
-        return min(each["expires_at"] for each in (*reply["overrides"], *reply["addresses"]))
+        return min(each["expires_at"] for each in reply.get("overrides") or reply["addresses"])
 
     def lasting_state(self):
         reply = self.control.get("/v1/overrides")
