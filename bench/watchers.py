@@ -19,15 +19,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 
-def with_inotify(files: list[Path], changed: Callable[[], None]) -> None:
-    from inotify_simple import INotify
+def with_own(files: list[Path], changed: Callable[[], None]) -> None:
+    from keepalive_py.track_file.inotify import Inotify
 
-    from keepalive_py.track_file.reading import CHANGES
-
-    inotify = INotify()
+    inotify = Inotify()
     for file in files:
-        inotify.add_watch(file.parent, CHANGES)
-    asyncio.get_running_loop().add_reader(inotify, lambda: inotify.read(timeout=0) and changed())
+        inotify.add(str(file.parent))
+    asyncio.get_running_loop().add_reader(inotify, lambda: inotify.read() and changed())
 
 
 def with_watchdog(files: list[Path], changed: Callable[[], None]) -> None:
@@ -45,7 +43,7 @@ def with_watchdog(files: list[Path], changed: Callable[[], None]) -> None:
     observer.start()
 
 
-WATCHERS = {"inotify_simple": with_inotify, "watchdog": with_watchdog}
+WATCHERS = {"own": with_own, "watchdog": with_watchdog}
 
 
 def megabytes() -> float:

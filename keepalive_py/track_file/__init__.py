@@ -1,5 +1,6 @@
 """Watch files whose first line is a number, for `track_file` and FILE_CHECK.
 
+- `inotify`: file events of the kernel (inotify(7)), through ctypes.
 - `sources.path_entries`: the directory entries that a path depends on, including symbolic links.
 - `reading`: one reading of a file, with its creation and the watches of its directories.
 - `watch`: all files of a configuration on an asyncio loop.

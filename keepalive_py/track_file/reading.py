@@ -12,17 +12,12 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
-from inotify_simple import INotify, flags
-
 from keepalive_py.checkers.file import MAX_LINE_LENGTH, misreading
 from keepalive_py.config.blocks.track_file import TrackFile
 from keepalive_py.sources.path_entries import DirectoryEntry, path_entries
 from keepalive_py.system.atomic_write import open_for_writing
+from keepalive_py.track_file.inotify import Inotify
 
-CHANGES: Final = (
-    flags.CLOSE_WRITE | flags.MOVED_FROM | flags.MOVED_TO | flags.CREATE | flags.DELETE
-    | flags.DELETE_SELF | flags.MOVE_SELF
-)  # fmt: skip
 MAX_LOOKUPS: Final = 5  # of a path that changes while it is being resolved
 FILE_MODE: Final = 0o644
 NO_RESOURCES: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM})
@@ -62,7 +57,7 @@ def read_and_watch(
     creation: Creation,
     mount_entries: frozenset[DirectoryEntry] | None,
     mounts: str,
-    watcher: INotify | OSError,
+    watcher: Inotify | OSError,
     watched_directories: Collection[str],
 ) -> Reading:
     """Create the file if needed, watch its directories, and read it. This runs in a thread of `disk`.
@@ -105,11 +100,11 @@ def read_and_watch(
     return reading
 
 
-def _watch_directory(watcher: INotify | OSError, directory: str, reading: Reading) -> None:
+def _watch_directory(watcher: Inotify | OSError, directory: str, reading: Reading) -> None:
     try:
         if isinstance(watcher, OSError):
             raise watcher
-        reading.watches[directory] = watcher.add_watch(directory, CHANGES)
+        reading.watches[directory] = watcher.add(directory)
     except OSError as error:
         # A directory that has just vanished needs no polling: the caller resolves the path again.
         if error.errno not in (errno.ENOENT, errno.ENOTDIR) and not reading.poll_reason:

@@ -6,7 +6,6 @@ inotify watches the directory of the file, and that of each symbolic link on the
 or link is noticed too. For example, if /var/run links to /run, then /var/run/state depends on two *entries*:
 ("/var", "run") and ("/run", "state"). After an event for one of them, `read_and_watch` resolves the path
 again, adds missing watches, and returns a `Reading` of the file. A file without events is polled.
-`watchdog` would cost threads and memory, and reports a renamed file late (bench/watchers.py).
 
 `read_and_watch` runs in a thread, as a `disk.Job`, for which the loop waits only briefly. If the disk takes
 longer, the file keeps its last value until `_apply_when_done` finds the job finished.
@@ -17,12 +16,9 @@ any case, RETRY after a failed attempt, or DONE if there is nothing to do.
 
 from __future__ import annotations
 
-import contextlib
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
-
-from inotify_simple import Event, INotify, flags
 
 from keepalive_py.checkers.file import value_of
 from keepalive_py.config.blocks.track_file import TrackFile
@@ -30,18 +26,14 @@ from keepalive_py.problem import Problem
 from keepalive_py.sources.path_entries import DirectoryEntry
 from keepalive_py.system import disk
 from keepalive_py.system.conditions import Condition
+from keepalive_py.track_file.inotify import GONE, OVERFLOW, Inotify, InotifyEvent
 from keepalive_py.track_file.reading import Creation, Reading, read_and_watch
 
 __all__ = ["Loop", "Report", "OnError", "Watch"]
 
 POLL_INTERVAL: Final = 1.0  # seconds, for files without events
 JOB_POLL_INTERVAL: Final = 0.05  # seconds between polls of a job that the disk holds up
-GONE: Final = flags.DELETE_SELF | flags.MOVE_SELF | flags.IGNORED
 MOUNTS: Final = "/proc/self/mountinfo"
-
-# At its first use, the library runs ldconfig(8) to find libc. That must not happen in a running event loop.
-with contextlib.suppress(OSError):
-    INotify().close()
 
 Report = Callable[[str, int], None]
 OnError = Callable[[str, str], None]
@@ -86,7 +78,7 @@ class Watch:
         self._mounts = mounts
         self._files: dict[str, WatchedFile] = {}
         self._directory_watches: dict[str, int] = {}  # inotify's watch descriptors, by path
-        self._inotify: INotify | None = None
+        self._inotify: Inotify | None = None
         self._loop: Loop | None = None
         self._polled: set[str] = set()
         self._timer: Any = None
@@ -210,7 +202,7 @@ class Watch:
 
     # Directories.
 
-    def _inotify_or_error(self) -> INotify | OSError:
+    def _inotify_or_error(self) -> Inotify | OSError:
         """Return the inotify descriptor, or else the error, which becomes the reading's `poll_reason`."""
         try:
             return self._open_inotify()
@@ -227,17 +219,12 @@ class Watch:
         }
         for directory in unused:
             watch = self._directory_watches.pop(directory)
-            if watch not in needed_watches:
-                self._remove_watch(watch)
+            if watch not in needed_watches and self._inotify is not None:
+                self._inotify.remove(watch)
 
-    def _remove_watch(self, watch: int) -> None:
-        if self._inotify is not None:
-            with contextlib.suppress(OSError):  # the kernel has removed it with its directory
-                self._inotify.rm_watch(watch)
-
-    def _open_inotify(self) -> INotify:
+    def _open_inotify(self) -> Inotify:
         if self._inotify is None:
-            self._inotify = INotify(nonblocking=True)
+            self._inotify = Inotify()
             if self._loop is not None:
                 self._loop.add_reader(self._inotify, self.on_events)
         return self._inotify
@@ -247,7 +234,7 @@ class Watch:
         if self._inotify is None:
             return
         affected: dict[str, WatchedFile] = {}
-        for event in self._inotify.read(timeout=0):
+        for event in self._inotify.read():
             affected |= self._affected(event)
         for name, watched in affected.items():
             if self._files.get(name) is watched:
@@ -255,11 +242,11 @@ class Watch:
         if affected:
             self._unwatch_directories()
 
-    def _affected(self, event: Event) -> dict[str, WatchedFile]:
+    def _affected(self, event: InotifyEvent) -> dict[str, WatchedFile]:
         """Return the files to read again after an event. If its directory is gone, also drop the watch."""
-        if event.mask & flags.Q_OVERFLOW:  # events were lost, so any file may have changed
+        if event.mask & OVERFLOW:  # events were lost, so any file may have changed
             return dict(self._files)
-        directories = {path for path, watch in self._directory_watches.items() if watch == event.wd}
+        directories = {path for path, watch in self._directory_watches.items() if watch == event.watch}
         gone = bool(event.mask & GONE)
         affected = {
             name: watched
@@ -267,7 +254,7 @@ class Watch:
             if _concerns(watched, directories, None if gone else event.name)
         }
         if gone:
-            self._on_directory_gone(directories, event.wd, affected.values())
+            self._on_directory_gone(directories, event.watch, affected.values())
         return affected
 
     def _on_directory_gone(self, directories: set[str], watch: int, affected: Iterable[WatchedFile]) -> None:
@@ -276,7 +263,8 @@ class Watch:
             del self._directory_watches[directory]
         for watched in affected:
             watched.entries = frozenset()
-        self._remove_watch(watch)
+        assert self._inotify is not None
+        self._inotify.remove(watch)
 
     # Files without events.
 

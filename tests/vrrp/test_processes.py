@@ -178,7 +178,7 @@ def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     (node.directory / "check").write_text("sleep 0.9")
     node.daemon.start()
     wait(lambda: node.record().routes)
-    assert str(release) in Path(f"/proc/{vrrp_pid(node)}/environ").read_text()
+    assert "Starting Keepalive_py v0.10.0" in node.daemon.lines()
     before = changes(pair), node.record()[2:], node.space.output(["ip", "link"])
     installed.unlink()
     installed.symlink_to(ROOT)

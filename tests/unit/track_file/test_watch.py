@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from inotify_simple import INotify
 
 from keepalive_py.config.blocks.track_file import TrackFile
 from keepalive_py.track_file import Watch
+from keepalive_py.track_file.inotify import Inotify, parse
 
 
 class Desk:
@@ -279,10 +279,10 @@ def test_the_real_proc_is_known_as_such() -> None:
 def test_without_inotify_files_are_read_again_and_again(
     desk: Desk, load: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def refuse(_self: INotify, _directory: str, _mask: int) -> int:
+    def refuse(_self: Inotify, _directory: str) -> int:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(INotify, "add_watch", refuse)
+    monkeypatch.setattr(Inotify, "add", refuse)
     load.write_text("1\n")
     desk.follow(load)
     assert "cannot be watched" in desk.troubles[0]
@@ -313,6 +313,12 @@ def test_without_descriptors_the_number_stays_until_there_are_some(
 
 
 # The kernel's side.
+
+
+def test_events_are_read_whatever_their_names() -> None:
+    header = (1).to_bytes(4, "little") + (0x100).to_bytes(4, "little") + bytes(4)
+    events = parse(header + (16).to_bytes(4, "little") + b"load".ljust(16, b"\0") + header + bytes(4))
+    assert [(event.mask, event.name) for event in events] == [(0x100, "load"), (0x100, "")]
 
 
 async def test_in_a_loop_it_all_happens_by_itself(load: Path) -> None:
