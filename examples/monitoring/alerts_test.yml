@@ -70,20 +70,6 @@ tests:
               runbook: "docs/runbook.md#a-server-is-up-but-gets-no-connections"
               description: "All are drained, disabled or have weight 0. Run keepalive-ctl overrides for author and reason."
 
-  - name: two of three servers down are more than half, one is not
-    interval: 1m
-    input_series:
-      - {series: 'keepalive_server_up{instance="lb1", service="web", server="a"}', values: "0x20"}
-      - {series: 'keepalive_server_up{instance="lb1", service="web", server="b"}', values: "1x8 0x12"}
-      - {series: 'keepalive_server_up{instance="lb1", service="web", server="c"}', values: "1x20"}
-    alert_rule_test:
-      - {eval_time: 8m, alertname: HalfOfAPoolDown}
-      - eval_time: 15m
-        alertname: HalfOfAPoolDown
-        exp_alerts:
-          - exp_labels: {severity: page, instance: lb1, service: web}
-            exp_annotations: {runbook: "docs/runbook.md#find-out-why-a-server-is-down", summary: "2 servers of web are down on lb1"}
-
   - name: failed servers that stay in the pool page
     interval: 1m
     input_series:

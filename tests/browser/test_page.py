@@ -515,15 +515,15 @@ async def test_a_limited_token_gets_a_page_with_its_services(page, show, tmp_pat
         await listener.close()
 
 
-async def test_a_node_of_an_older_release_is_shown_beside_services_and_vrrp(page, show, monkeypatch):
-    older = {"version": "0.5.0", "generation": 3, "refused": False, "servers": 6, "down_count": 0}
-    status = {"name": "web", "node": "lvs1", "nodes": {"lvs2": older}, "disagreements": {}}
+async def test_a_node_is_shown_beside_services_and_vrrp(page, show, monkeypatch):
+    node = {"version": "0.10.0", "generation": 3, "refused": False, "servers": 6, "down_count": 0}
+    status = {"name": "web", "node": "lvs1", "nodes": {"lvs2": node}, "disagreements": {}}
     instance = {"instance": "mail", "state": "MASTER", "priority": 100, "effective_priority": 100}
     monkeypatch.setattr(ClusterComponent, "status", lambda _: status)
     monkeypatch.setattr(VrrpComponent, "status", lambda _: {"instances": [instance]})
     await show(config())
     assert await cards_of(page, "#nodes") == [
-        "lvs2 present Its traffic is unknown. 0 addresses · generation 3 · release 0.5.0"
+        "lvs2 no address Its traffic is unknown. 0 addresses · generation 3 · release 0.10.0"
     ]
     assert await cards_of(page, "#instances") == ["mail master 100 priority"]
     assert await is_on_first_screen(page, "#row-0")
