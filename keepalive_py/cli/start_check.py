@@ -90,7 +90,9 @@ def refuse_wide_encodings(loaded: LoadedConfig) -> None:
     for path in files:
         with contextlib.suppress(OSError), open(path, "rb") as file:
             if encoding := wide_encoding(file.read(4)):
-                raise KeepaliveError(f"{path} is in {encoding}: save it as UTF-8")
+                raise KeepaliveError(
+                    f"{path} is in {encoding}: save it as UTF-8, and publish it if it is shared"
+                )
 
 
 def refuse_old_daemon(control: str | None) -> None:

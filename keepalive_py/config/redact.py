@@ -34,7 +34,7 @@ SECRET_KEYWORDS: Final = (
 # Keywords that resemble those, and have no secret.
 _HARMLESS_KEYWORDS: Final = ("auth_hmac", "auth_type", "http_method", "regex_options")
 _PASSWORD_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
-_PASSWORD_SUFFIXES: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
+_PASSWORD_SUFFIXES: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_pwd", "_header")
 # A keyword of at least this length is unmistakable. A word that begins with it is that keyword with its value
 # glued on, unless a `_` follows, as in `password_file`.
 _DISTINCT_LENGTH: Final = 8

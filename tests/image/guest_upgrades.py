@@ -165,7 +165,6 @@ def restart(first: Node, second: Node) -> None:
     assert "systemctl restart keepalive-py" in notes, notes
     assert "also gets the options in /etc/default/keepalived" in notes, notes
 
-    first.run("systemctl kill --kill-who=main --signal=RTMIN+10 keepalive-py")
     refusal = "journalctl --unit keepalive-py | grep 'Upgrade refused.*systemctl restart keepalive-py'"
     eventually(lambda: first.call(refusal).returncode == 0, within=LIMIT, every=1.0, what=first.journal)
     first.run("keepalive-ctl reload; systemctl reload keepalive-py")

@@ -33,7 +33,7 @@ PYTHON_REMEDY = "do without that setting, or restart with a Python and an OpenSS
 
 
 def check_python(loaded: Loaded) -> Loaded:
-    """Add an error for each VRRP instance that needs an algorithm which this Python lacks.
+    """Add an error for each VRRP instance that needs a module or an algorithm which this Python lacks.
 
     Such an instance waits in state FAULT.
     """

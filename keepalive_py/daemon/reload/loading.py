@@ -86,7 +86,7 @@ NO_FILE = {SourceProblem.MISSING, SourceProblem.NULL}
 LEFT_OUT = {
     "hmac-key": Problem("key_missing", "VRRP lacks a key of `auth_hmac`", severity=Urgency.CRITICAL),
     "bfd-password-file": Problem("key_missing", "a BFD session does not run", severity=Urgency.CRITICAL),
-    "python-lacks": Problem("python_lacks", "an algorithm is missing", severity=Urgency.CRITICAL),
+    "python-lacks": Problem("python_lacks", "a module or algorithm is missing", severity=Urgency.CRITICAL),
     "check-cannot-run": Problem("check_cannot_run", "a check is left out"),
 }
 

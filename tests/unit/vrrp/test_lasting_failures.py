@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import sys
 
 import pytest
 
@@ -91,9 +92,12 @@ async def test_a_task_that_has_ended_is_critical_until_it_is_started_again():
         assert own.held() == []
 
 
-@pytest.mark.parametrize(("lines", "named"), [(AH, "HMAC-MD5"), ("", "")])
+@pytest.mark.parametrize(
+    ("lines", "named"), [(AH, "HMAC-MD5"), ("virtual_routes {\n10.9.0.0/24 dev lo\n}", "sqlite3"), ("", "")]
+)
 def test_the_test_of_a_file_names_what_this_python_lacks(tmp_path, monkeypatch, lines, named):
     monkeypatch.setattr("hmac.digest", fail)
+    monkeypatch.setitem(sys.modules, "sqlite3", None)
     monkeypatch.setattr(python_lacks, "_has_hmac_md5", python_lacks._has_hmac_md5.__wrapped__)
     (tmp_path / "a.conf").write_text(CONFIG % lines)
     options, out = Options(config_file=str(tmp_path / "a.conf")), io.StringIO()
