@@ -1,4 +1,4 @@
-"""Start the BFD process from the main process, replace it if it ends or hangs, and stop it.
+"""Start, configure and stop the BFD process from the main process.
 
 The process exists only while there are sessions. It answers a heartbeat in each tick.
 
@@ -21,9 +21,7 @@ from keepalive_py.bfd.messages import SessionKey, key_of
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
-from keepalive_py.problem import Problem
 from keepalive_py.system import log, succession
-from keepalive_py.system.conditions import Condition
 from keepalive_py.system.succession import Predecessor
 from keepalive_py.system.worker import WorkerProcess
 
@@ -32,17 +30,7 @@ __all__ = ["Supervisor"]
 TITLE: Final = "BFD"
 MODULE: Final = "keepalive_py.bfd.process"
 NICE: Final = -20  # for the start of the process, and afterwards if it gets no real-time priority
-TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of the whole host is a single tick.
-HUNG_TICKS: Final = 6  # without an answer, after which the process is replaced
-START_TICKS: Final = 60  # the same for a process that has never answered
-REPORT_TIME: Final = 600.0  # s for which the replacement of a process is shown as a problem
 INTERRUPTED: Final = Unknown(Reason.LOCAL_ERROR, "the BFD process has ended")
-REPLACED: Final = Problem(
-    "process_failing",
-    "the process ended or hung, which interrupted its sessions, and was replaced",
-    "the BFD process",
-    remedy="look for the cause in the log",
-)
 
 
 class Supervisor:
@@ -59,9 +47,6 @@ class Supervisor:
         self._names: dict[SessionKey, str] = {}
         self._verdicts: dict[SessionKey, Verdict] = {}
         self._predecessor: Predecessor | None = None
-        self._replacement = Condition()
-        self._ticks_left = START_TICKS  # until the process counts as hung
-        self._timer: asyncio.TimerHandle | None = None
         self._detached = asyncio.Event()
 
     def verdict(self, name: str) -> Verdict | None:
@@ -82,7 +67,8 @@ class Supervisor:
             self.process = WorkerProcess(TITLE, MODULE, self._receive, self._on_start)
             if self._predecessor is not None:
                 self.process.descriptors = (self._predecessor.end.fileno(),)
-            self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+            self.process.on_tick = self._send_heartbeat
+            self.process.watch()
             await self.process.start()
         elif has_changed:
             self.process.send(messages.Configure(self._instances))
@@ -117,12 +103,10 @@ class Supervisor:
             return
         with contextlib.suppress(OSError):
             os.setpriority(os.PRIO_PROCESS, process.pid, NICE)
-        self._ticks_left = START_TICKS
         predecessor = None if self._predecessor is None else self._predecessor.end.fileno()
         process.send(messages.Configure(self._instances, predecessor, is_replacement=process.restarts > 0))
         process.send(messages.Heartbeat())
         if process.restarts:
-            self._replacement.report(REPLACED, lasts=REPORT_TIME)
             for key in self._names:
                 self._set_verdict(key, INTERRUPTED)
 
@@ -130,7 +114,8 @@ class Supervisor:
         if isinstance(message, messages.Changed):
             self._set_verdict(message.session, message.verdict)
         elif isinstance(message, messages.Alive):
-            self._ticks_left = HUNG_TICKS
+            if self.process is not None:
+                self.process.note_started()
             self.dropped_packets.update(message.dropped_packets)
             # The first answer comes after the configuration, with which the process has taken the sessions.
             self._dismiss_predecessor(cleans_up=False)
@@ -142,21 +127,14 @@ class Supervisor:
             self._verdicts[key] = verdict
             self._report(self._names[key], verdict)
 
-    def _tick(self) -> None:
+    def _send_heartbeat(self) -> bool:
         assert self.process is not None
-        self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
-        self._ticks_left -= 1
-        if self._ticks_left == 0 and self.process.is_connected:
-            log.event("The BFD process does not answer: replacing it", kind="worker", is_error=True)
-            self.process.kill()
         self.process.send(messages.Heartbeat())
+        return True
 
     def _end_supervision(self, last_message: object) -> WorkerProcess | None:
         process = self.process
         self.process = None
-        self._replacement.forget()
-        if self._timer is not None:
-            self._timer.cancel()
         if process is not None:
             process.is_stopping = True  # otherwise a process that ends is started again
             process.send(last_message)
@@ -175,12 +153,7 @@ class Supervisor:
         if process is None:
             return
         # The socket is free for the next program only after the process's last message has been read.
-        for _ in range(max(self._ticks_left, HUNG_TICKS)):
-            if self._detached.is_set() or not process.is_connected:
-                break
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._detached.wait(), TICK)
-        connection = await process.detach() if self._detached.is_set() else None
+        connection = await process.detach() if await process.wait_for(self._detached) else None
         if connection is not None and process.pid is not None:
             Predecessor(process.pid, connection).leave(TITLE)
             self._dismiss_predecessor(cleans_up=False)

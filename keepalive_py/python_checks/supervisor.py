@@ -8,8 +8,8 @@ functions in a second `Supervisor`.
 
 At first all runs of a worker share one event loop. A function that harms the other runs is *isolated*: the
 next worker forks for each run (`Setup.forks`). That happens when the function first stalls the loop, and at
-its second crash or leak within RELAPSE_TIME. The next worker repeats the interrupted runs. If a worker that
-already forks fails, its runs end as INTERRUPTED instead.
+its second crash, leak or silence within RELAPSE_TIME. The next worker repeats the interrupted runs. If a
+worker that already forks fails, its runs end as INTERRUPTED instead.
 
     daemon                         worker
     Setup                    ->
@@ -60,13 +60,14 @@ from keepalive_py.system.worker import WorkerProcess
 __all__ = ["Supervisor", "Ticket"]
 
 MODULE: Final = "keepalive_py.python_checks.worker"
-MAX_SILENCE: Final = 1.5  # s until a worker with runs counts as blocked
+MAX_SILENCE: Final = 1.75  # s until a worker with runs counts as blocked
 # Seconds within which a second crash or leak isolates the function. A single one is tolerated, because it can
 # be an operator's kill or a very slow leak.
 RELAPSE_TIME: Final = 600.0
 CTIME_STEP: Final = 10**9  # ns; the coarsest times of file systems
 MAX_WAIT: Final = 60.0  # s of a run in the queue
 INTERRUPTED: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or has ended during the check")
+BLOCKS: Final = "blocks the event loop"
 CRASHES: Final = "crashes its worker"
 STALL_REMEDY: Final = (
     "define a function that waits with `def` instead of `async def`, end its loops, and reload"
@@ -117,6 +118,8 @@ class Supervisor(WorkerProcess):
     def __init__(self, name: str, setup: Setup, on_error: Callable[[], None]) -> None:
         super().__init__(f"Check worker of {name}", MODULE, self._on_message, self._on_start)
         self.loads = json.loads  # decodes the worker's messages; not pickle, since its code is not trusted
+        self.tick = HEARTBEAT
+        self.on_tick = lambda: bool(self._running)  # a worker with runs sends "alive" unasked
         self.name = name
         self._on_error = on_error
         self.setup = setup
@@ -133,9 +136,6 @@ class Supervisor(WorkerProcess):
         # The import in progress, and its timeout.
         self._importing: Function | None = None
         self._import_timer: asyncio.TimerHandle | None = None
-        # The watchdog, and the seconds that it has counted since the worker's last message.
-        self._watchdog: asyncio.TimerHandle | None = None
-        self._silent_seconds = 0.0
         self._imports_began_at = 0  # ns of Unix time, to compare with the ctime of files
         self._files: set[str] = set()  # the paths on which its imports depend
         self._replaced_at: float | None = None  # when the worker was last replaced
@@ -170,8 +170,7 @@ class Supervisor(WorkerProcess):
             self._running[number] = ticket
             ticket.set_timer(None)
             self.send(Request(number, ticket.run))
-            if self._watchdog is None:
-                self._watchdog = self._loop.call_later(HEARTBEAT, self._on_watchdog)
+            self.watch()
 
     def _finish(self, number: int, verdict: Verdict) -> None:
         self._running.pop(number).finish(verdict)
@@ -181,30 +180,25 @@ class Supervisor(WorkerProcess):
 
     # Failures of the worker.
 
-    def _on_watchdog(self) -> None:
+    def on_hang(self) -> None:
         """Replace a worker that is silent although it has runs.
 
-        The silence is counted in calls instead of by the clock, so that a pause of the daemon does not count.
+        Only a second silence is blamed on the function, because the worker may have been stopped.
         """
-        self._silent_seconds += HEARTBEAT
-        # A worker that forks calls no function in its own loop, so it gets a more generous limit.
-        max_silence = IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE
-        if self._running and self._silent_seconds > max_silence:
-            self._replace_worker("blocks the event loop", is_stall=True)
-        self._watchdog = self._loop.call_later(HEARTBEAT, self._on_watchdog) if self._running else None
+        super().on_hang()
+        self._replace_worker(BLOCKS, is_stall=self._was_replaced_recently())
 
     def _replace_worker(self, cause: str, *, is_stall: bool) -> None:
-        """Kill the worker, decide whether the next one forks, and queue the interrupted runs for it."""
+        """Decide whether the next worker forks, and queue the interrupted runs for it."""
         if not self.is_ready:
             return
         self.is_ready = False
-        self.kill()
         if self.setup.forks or self.is_stopping:
             self._abandon_runs()
             return
         if is_stall or self._was_replaced_recently():
             self._switch_to_forking(cause, STALL_REMEDY if is_stall else END_REMEDY)
-        elif cause != CRASHES:  # `WorkerProcess` logs a crash
+        elif cause not in (CRASHES, BLOCKS):  # `WorkerProcess` reports those
             log.event(f"{self.title} {cause}: replacing it", kind="worker")
         self._replaced_at = self._loop.time()
         # Restart at once, without the back-off of `WorkerProcess`.
@@ -242,7 +236,6 @@ class Supervisor(WorkerProcess):
         self._start_import_timer(None)
 
     def _on_message(self, message: object) -> None:
-        self._silent_seconds = 0.0
         match message:
             case ["verdict", int(number), fields]:
                 if number in self._running:
@@ -254,6 +247,7 @@ class Supervisor(WorkerProcess):
             case ["ready", dict(sources), dict(files)]:
                 self._on_ready(sources, files)
             case ["stalled" | "exhausted" as word, str(text)]:
+                self.kill()
                 self._replace_worker(printable(text), is_stall=word == "stalled")
             case ["warning", str(text)]:
                 log.frequent_event(f"{self.title}: {printable(text)}", kind="worker")
@@ -268,6 +262,8 @@ class Supervisor(WorkerProcess):
         self._stop_import_timer()
         self.setup = replace(self.setup, sources=sources)
         self.is_ready = True
+        # A worker that forks calls no function in its own loop, so it gets a more generous limit.
+        self.max_silence = IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE
         self.imported.set()
         self._send_waiting()
 

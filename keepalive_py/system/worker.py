@@ -2,7 +2,7 @@
 
 The main process starts a `WorkerProcess` with the name of a module. That module calls `run_worker` with a
 function that gets the `Channel` to the main process. Both sides exchange messages: frozen dataclasses and
-other plain values. A worker that ends without being stopped is started again; `on_start` then sends it what
+other plain values. A worker that ends or hangs is replaced; `on_start` then sends the new one what
 it needs. When the main process ends, the channel closes, and the worker has to end by itself.
 
 A worker sends its log lines through the main process, so that the log has one order and one destination. It
@@ -45,6 +45,10 @@ LENGTH: Final = struct.Struct("!I")
 MAX_MESSAGE: Final = 1 << 28  # bytes
 STOP_TIMEOUT: Final = 5.0  # s for an ordered end after the channel was closed
 STABLE_TIME: Final = 10.0  # s after which a worker counts as started well
+TICK: Final = 1.0  # s between two looks at a worker's silence
+HUNG_TIME: Final = 6.0  # s of silence after which a worker is replaced
+START_TIME: Final = 60.0  # s; the same for a worker that has never answered
+REPORT_TIME: Final = 600.0  # s for which the replacement of a worker is a problem
 # What `_Unpickler` accepts besides dataclasses and enumerations.
 VALUE_MODULES: Final = frozenset({"ipaddress"})
 BUILTIN_VALUES: Final = frozenset({"set", "frozenset", "complex", "bytearray", "range", "slice", "getattr"})
@@ -185,6 +189,10 @@ class WorkerProcess:
           `-> it cannot be spawned ----------------------------------------^
 
     The first restart is immediate, and so is one after a process that has lasted for STABLE_TIME.
+
+    After `watch`, a worker that stays silent for `max_silence` is killed, and so replaced. Each tick calls
+    `on_tick`, which sends the owner's heartbeat, and returns whether a message is due. If none is, the ticks
+    end until the next `watch`. Silence is counted in ticks, so that a pause of the whole host is only one.
     """
 
     def __init__(self, title: str, module: str, on_message: OnMessage, on_start: Callable[[], None]) -> None:
@@ -192,6 +200,11 @@ class WorkerProcess:
         self.module = module
         self.on_message = on_message
         self.on_start = on_start
+        self.on_tick: Callable[[], bool] = lambda: False
+        self.tick = TICK
+        self.silence = 0.0  # s since the last message
+        self.max_silence = START_TIME  # until the owner calls `note_started`
+        self.hang_kind = "process_failing"  # of the problem after a hang
         self.restarts = 0
         self.is_stopping = False
         self.descriptors: tuple[int, ...] = ()  # that the process inherits
@@ -203,6 +216,9 @@ class WorkerProcess:
         self._delay = 0.0  # s before the next restart
         self._registry = registry.current()  # has the problems that the daemon's status shows
         self._condition = Condition()  # the problem that this worker does not start, or keeps ending
+        self._replacement = Condition()  # the problem that it has ended or hung, and was replaced
+        self._is_killed = False  # by us, so the reason has been reported
+        self._timer: asyncio.TimerHandle | None = None
         self._restart: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
 
@@ -244,6 +260,9 @@ class WorkerProcess:
         # Prefer a process that was forked for this module at the start, because it shares memory with ours.
         self._process, ours = forked.take(self.module, self.descriptors) or self._create()
         self._started_at = time.monotonic()
+        self._is_killed = False
+        self.silence = 0.0
+        self.max_silence = START_TIME
         self._closed.clear()
         channel = Channel(self._receive, self._on_close)
         channel.loads = self.loads
@@ -270,9 +289,51 @@ class WorkerProcess:
         return self._channel is not None
 
     def kill(self) -> None:
-        """End a worker that hangs. It is started again."""
+        """End the worker. It is started again."""
         if self._process is not None:
+            self._is_killed = True
             self._process.kill()
+
+    def note_started(self) -> None:
+        """Expect prompt answers from now on."""
+        self.max_silence = HUNG_TIME
+
+    @property
+    def is_watched(self) -> bool:
+        return self._timer is not None
+
+    def watch(self) -> None:
+        """Count the worker's silence for as long as `on_tick` returns true."""
+        if self._timer is None and not self.is_stopping:
+            self._timer = asyncio.get_running_loop().call_later(self.tick, self._tick)
+
+    def _tick(self) -> None:
+        self._timer = None
+        if self.is_stopping or not self.on_tick():
+            return
+        self.watch()
+        self.silence += self.tick
+        if self.silence >= self.max_silence and self.is_connected and not self._is_killed:
+            self.on_hang()
+
+    def on_hang(self) -> None:
+        text = f"The process of {self.title} has not answered for {self.max_silence:g} s: replacing it"
+        self._report_replacement(self.hang_kind, "the process hung and was replaced", "", text)
+        self.kill()
+
+    def _report_replacement(self, kind: str, what: str, evidence: str, text: str) -> None:
+        problem = Problem(kind, what, self.title, evidence, "look for the cause in the log")
+        self._replacement.forget()  # so that each replacement is logged
+        self._replacement.report(problem, text, lasts=REPORT_TIME, kind="worker", is_error=True)
+
+    async def wait_for(self, event: asyncio.Event) -> bool:
+        """Wait for what an answer sets, but give up if the worker hangs or ends. Return whether it is set."""
+        for _ in range(round(self.max_silence / self.tick)):
+            if event.is_set() or not self.is_connected:
+                break
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(event.wait(), self.tick)
+        return event.is_set()
 
     async def detach(self) -> socket.socket | None:
         """Leave the worker running, and return the connection to it."""
@@ -285,6 +346,7 @@ class WorkerProcess:
         if self._restart is not None:
             self._restart.cancel()
         self._condition.forget()
+        self._replacement.forget()
         if self._process is None:
             return
         try:
@@ -307,6 +369,7 @@ class WorkerProcess:
         elif isinstance(message, HeldProblems):
             self._registry.hold(self, message.problems)  # replaces this worker's earlier problems
         else:
+            self.silence = 0.0
             self.on_message(message)
 
     def _on_close(self) -> None:
@@ -327,8 +390,12 @@ class WorkerProcess:
         text = f"{self.title} ended ({reason}): starting it again {again}"
         if self._delay:
             self._report("the process ends again and again", str(reason), text)
-        else:
+        elif self._is_killed:
             log.event(text, kind="worker", is_error=True)
+        else:
+            self._report_replacement(
+                "process_failing", "the process ended and was replaced", str(reason), text
+            )
         await self._start_later()
 
     async def _start_later(self) -> None:

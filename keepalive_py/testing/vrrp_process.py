@@ -91,4 +91,4 @@ class SimulatedVrrpProcess(WorkerProcess):
 
     def _pass_on(self, message: object) -> None:
         with log.guard("a message between processes"):
-            self.on_message(message)
+            self._receive(message)

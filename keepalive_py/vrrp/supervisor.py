@@ -1,4 +1,4 @@
-"""Start the VRRP process from the main process, replace it if it hangs, and stop it.
+"""Start and stop the VRRP process from the main process, and tell `WorkerProcess` when to expect answers.
 
 Heartbeats are sent only while they are needed: until the VRRP process has answered, and while it depends on
 this process (see `main_watch`). The rest of the time a watchdog timer, the *alarm*, detects a hang. The VRRP
@@ -12,11 +12,11 @@ anything but interfaces, because this process runs those trackers.
 
 | the VRRP process is | when | this process |
 |---|---|---|
-| starting | until it echoes a heartbeat | sends one per tick, and replaces it after START_TICKS |
+| starting | until it echoes a heartbeat | sends one per tick, and replaces it after START_TIME |
 | independent | it has answered, and needs nothing | only watches the alarm |
 | probed | it depends on this one, or the alarm expired or is missing | sends a heartbeat per tick |
-| late | silent for LATE_TICKS | also reports a problem |
-| hung | silent for HUNG_TICKS | replaces it |
+| late | silent for LATE_TIME | also reports a problem |
+| hung | silent for HUNG_TIME | replaces it |
 | ending | after `stop` or `leave_running` | waits for `Stopped`, or else kills it |
 
 In an upgrade the VRRP process of the old program keeps running until the new one has taken its state. The old
@@ -28,7 +28,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import time
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
@@ -48,12 +47,7 @@ __all__ = ["Supervisor"]
 
 TITLE: Final = "VRRP"
 MODULE: Final = "keepalive_py.vrrp.process"
-TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of the whole host is a single tick.
-# Numbers of ticks without an answer from the VRRP process:
-LATE_TICKS: Final = 3  # the states of the instances count as unknown
-HUNG_TICKS: Final = 6  # the process is replaced
-START_TICKS: Final = 60  # a process that has never answered is replaced
-REPORT_TIME: Final = 600.0  # s for which the replacement of a process is shown as a problem
+LATE_TIME: Final = 3.0  # s of silence after which the states of the instances count as unknown
 
 
 class Supervisor:
@@ -77,6 +71,8 @@ class Supervisor:
     ) -> None:
         self.process = host.create_vrrp_process(TITLE, MODULE, self._receive, self._on_start)
         self.process.words = identity.command_line()  # the arguments that `ps` shows for it
+        self.process.on_tick = self._send_heartbeat
+        self.process.hang_kind = "vrrp_process_replaced"
         self._on_message = on_message
         self._first_messages = first_messages
         self._on_tick = on_tick
@@ -85,12 +81,8 @@ class Supervisor:
         self._pid_condition = Condition()  # reports and retries a failed write of the pid file
         self._predecessor = succession.find(TITLE)
         self._handled_changes = 0  # changes of state received from the process; heartbeats confirm them
-        self._silent_ticks = 0
-        self._max_silent_ticks = START_TICKS
-        self._replaced_at: float | None = None
         self._answered = asyncio.Event()
         self._end_acknowledged = asyncio.Event()
-        self._timer: asyncio.TimerHandle | None = None
         self._alarm: int | None = None
         self._needs_heartbeat = False  # a heartbeat has to be sent, or its answer is outstanding
 
@@ -99,15 +91,9 @@ class Supervisor:
 
     def problems(self) -> Iterator[Problem]:
         remedy = "the daemon replaces it by itself; the log may name the cause"
-        if self._silent_ticks >= LATE_TICKS or not self.process.is_connected:
+        if self.process.silence >= LATE_TIME or not self.process.is_connected:
             what = "the VRRP process does not answer, so the states of its instances are unknown"
             yield Problem("vrrp_process_silent", what, remedy=remedy, severity=Severity.CRITICAL)
-        elif self._replaced_at is not None:
-            age = time.monotonic() - self._replaced_at
-            if age < REPORT_TIME:
-                what = "the VRRP process hung and was replaced"
-                remedy = "look for the cause in the log"
-                yield Problem("vrrp_process_replaced", what, "", f"{age:.0f} s ago", remedy)
 
     # ------------------------------------------------------------ start
 
@@ -147,7 +133,7 @@ class Supervisor:
         self.process.descriptors = tuple(descriptors)
 
     async def start(self) -> None:
-        with contextlib.suppress(OSError):  # without an alarm, `_tick` sends heartbeats all the time
+        with contextlib.suppress(OSError):  # without an alarm, heartbeats are sent all the time
             self._alarm = open_alarm()
             asyncio.get_running_loop().add_reader(self._alarm, self._on_alarm)
         self._pass_descriptors()
@@ -159,8 +145,6 @@ class Supervisor:
         if self.process.pid is not None and self._predecessor is None:
             hasten_start(self.process.pid)
         self._handled_changes = 0
-        self._silent_ticks = 0
-        self._max_silent_ticks = START_TICKS
         predecessor = None if self._predecessor is None else self._predecessor.end.fileno()
         for message in (*self._first_messages(predecessor, self._alarm), messages.Heartbeat(handled=0)):
             self.send(message)
@@ -178,9 +162,8 @@ class Supervisor:
     # ------------------------------------------------------------ signs of life
 
     def _receive(self, message: object) -> None:
-        self._silent_ticks = 0
         if isinstance(message, messages.Heartbeat):
-            self._max_silent_ticks = HUNG_TICKS
+            self.process.note_started()
             # The heartbeat is our own, echoed. If more changes were handled since, another must confirm them.
             self._needs_heartbeat = message.handled != self._handled_changes
             self._answered.set()
@@ -198,59 +181,40 @@ class Supervisor:
             self._on_message(message)
 
     def schedule_heartbeats(self) -> None:
-        """Let `_tick` send heartbeats until the process has answered and needs no more."""
+        """Send heartbeats until the process has answered and needs no more."""
         self._needs_heartbeat = True
-        if self._timer is None and not self.process.is_stopping:
-            self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
+        self.process.watch()
 
     def _on_alarm(self) -> None:
         """Start probing the process with heartbeats, because it has let the watchdog timer expire."""
         assert self._alarm is not None
         with contextlib.suppress(BlockingIOError):  # the process has moved the timer meanwhile
             os.read(self._alarm, 8)
-            if self._timer is None:
+            if not self.process.is_watched:
                 # The process has been stuck for some time already, so it counts as late at the next tick.
-                self._silent_ticks = LATE_TICKS - 1
+                self.process.silence = LATE_TIME - self.process.tick
                 self.send(messages.Heartbeat(self._handled_changes))
                 self.schedule_heartbeats()
 
-    def _tick(self) -> None:
-        self._timer = None
+    def _send_heartbeat(self) -> bool:
+        """Send one if it is needed, and return whether it was."""
         lacks_alarm = self._alarm is None  # then only heartbeats can detect a hang
         process_depends_on_us = self._on_tick()
-        keeps_ticking = lacks_alarm or process_depends_on_us or self._needs_heartbeat
-        if not keeps_ticking:
-            return
-        self.schedule_heartbeats()
-        self._silent_ticks += 1
-        if self._silent_ticks == self._max_silent_ticks and self.process.is_connected:
-            text = f"The VRRP process has not answered for {self._max_silent_ticks * TICK:g} s: replacing it"
-            log.condition("vrrp_process_replaced", text, kind="worker", is_error=True)
-            self._replaced_at = time.monotonic()
-            self.process.kill()
-        self.send(messages.Heartbeat(self._handled_changes))
+        if lacks_alarm or process_depends_on_us or self._needs_heartbeat:
+            self._needs_heartbeat = True
+            self.send(messages.Heartbeat(self._handled_changes))
+        return self._needs_heartbeat
 
     async def wait_for_answer(self) -> bool:
         """Send a heartbeat, and return whether the process answers it in time."""
         self._answered.clear()
         self.send(messages.Heartbeat(self._handled_changes))
-        return await self._wait(self._answered)
-
-    async def _wait(self, event: asyncio.Event) -> bool:
-        """Wait for the event, but give up if the process hangs or ends. Return whether it is set."""
-        for _ in range(self._max_silent_ticks):
-            if event.is_set() or not self.process.is_connected:
-                break
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(event.wait(), TICK)
-        return event.is_set()
+        return await self.process.wait_for(self._answered)
 
     # ------------------------------------------------------------ end
 
     async def _send_last(self, message: object) -> bool:
         """Stop supervising, and send the last message. Return whether the process has acknowledged it."""
-        if self._timer is not None:
-            self._timer.cancel()
         if self._alarm is not None:
             asyncio.get_running_loop().remove_reader(self._alarm)
             os.close(self._alarm)
@@ -259,7 +223,7 @@ class Supervisor:
         self._pid_condition.forget()
         self.process.is_stopping = True  # otherwise a process that ends is started again
         self.send(message)
-        if not await self._wait(self._end_acknowledged):
+        if not await self.process.wait_for(self._end_acknowledged):
             self.process.kill()
         return self._end_acknowledged.is_set()
 

@@ -38,6 +38,8 @@ class Worker:
     def send(self, message: object) -> None:
         self.settings = message
 
+    def watch(self) -> None: ...
+
     async def stop(self) -> None: ...
 
 

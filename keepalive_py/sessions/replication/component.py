@@ -38,7 +38,7 @@ from keepalive_py.plan.desired import slots
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
-from keepalive_py.sessions.replication.messages import OFF, PackedService, Settings, Status, Stop
+from keepalive_py.sessions.replication.messages import OFF, PackedService, Ping, Settings, Status, Stop
 from keepalive_py.sessions.replication.peer import create_contexts
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk, late_imports, log
@@ -339,7 +339,9 @@ class SessionReplicator(Component):
         elif self._worker is not None:
             self._worker.send(settings)
         else:
-            self._worker = WorkerProcess("Session replication", WORKER, self._on_status, self._on_start)
+            self._worker = WorkerProcess("Session replication", WORKER, self._on_message, self._on_start)
+            self._worker.on_tick = self._ping
+            self._worker.watch()
             await self._worker.start()
             # Only the first attempt waits. At a retry, the daemon has announced its addresses already.
             is_first_attempt = not self._condition.problems
@@ -389,6 +391,17 @@ class SessionReplicator(Component):
         assert self._worker is not None
         self._status = Status()  # the last status of a crashed worker would wrongly allow a stop
         self._worker.send(self._settings)
+
+    def _ping(self) -> bool:
+        assert self._worker is not None
+        self._worker.send(Ping())
+        return True
+
+    def _on_message(self, message: Status | Ping) -> None:
+        if isinstance(message, Status):
+            self._on_status(message)
+        elif self._worker is not None:
+            self._worker.note_started()
 
     def _on_status(self, status: Status) -> None:
         self._status = status

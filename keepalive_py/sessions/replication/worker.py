@@ -32,7 +32,7 @@ from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.journal import Journal
-from keepalive_py.sessions.replication.messages import OFF, Settings, Status, Stop, join_records
+from keepalive_py.sessions.replication.messages import OFF, Ping, Settings, Status, Stop, join_records
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -66,6 +66,9 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
 
     while True:
         message = await messages.get()
+        if isinstance(message, Ping):
+            channel.send(message)
+            continue
         if not isinstance(message, Settings):  # Stop, or None if the main process has closed the channel
             break
         can_continue = settings is not None and not settings.needs_restart(message)

@@ -15,7 +15,7 @@ from keepalive_py.bfd.supervisor import INTERRUPTED, Supervisor
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.health.verdict import Failed, Passed, Reason
 from keepalive_py.lab.waiting import eventually
-from keepalive_py.system import registry
+from keepalive_py.system import registry, worker
 from keepalive_py.vrrp.scheduling import DEFAULT_PRIORITY as VRRP_PRIORITY
 
 HERE = ip_address("127.0.7.5")
@@ -86,7 +86,8 @@ async def test_a_verdict_belongs_to_the_session_and_not_to_its_name(ends):
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "hung"])
 async def test_a_failed_process_is_a_problem_and_is_replaced(ends, number, monkeypatch):
     ours, _ = ends
-    monkeypatch.setattr(supervisor, "TICK", 0.3)
+    monkeypatch.setattr(worker, "HUNG_TIME", 2.0)
+    ours.supervisor.process.note_started()
     os.kill(ours.supervisor.process.pid, number)
     await until(lambda: UP in ours.verdicts)
     assert ours.verdicts == [INTERRUPTED, UP]

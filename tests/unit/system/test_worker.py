@@ -81,7 +81,10 @@ async def test_messages_and_log_lines_arrive_and_a_crash_is_repaired() -> None:
         echo.send("stop")
         await echo.stop()
     assert len(received[2][1]) == 1_000_000
-    assert lines[0]["event"] == "Echo ended (Killed): starting it again now"
+    assert (lines[0]["event"], lines[0]["problem"]) == (
+        "Echo ended (Killed): starting it again now",
+        "process_failing",
+    )
     assert lines[-1]["event"] == "worker stops"
 
 
