@@ -22,6 +22,7 @@ from keepalive_py.wire.agentx import Error, Header, Oid, Payload, Pdu, Type, Var
 DEFAULT_SOCKET: Final = "/var/agentx/master"
 DEFAULT_PORT: Final = 705
 TIMEOUT: Final = 10  # s for an answer of either side
+PING_INTERVAL: Final = 3.0  # s; without pings, a master that is cut off looks like one without requests
 REGISTER_INTERVAL: Final = 5.0  # s after a refusal
 CLOSE_TIMEOUT: Final = 1.0  # s for the last traps
 MAX_WAITING_TRAPS: Final = 1000  # while the session opens
@@ -140,6 +141,7 @@ class Subagent:
                 reader, writer = await asyncio.open_connection(*address)
         try:
             await self._open(reader, writer)
+            asyncio.get_running_loop().call_later(PING_INTERVAL, self._ping, writer)
             while True:
                 header, data = await _receive(reader)
                 if header.pdu == Pdu.RESPONSE:
@@ -155,8 +157,7 @@ class Subagent:
 
     async def _open(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(agentx.encode(Header(Pdu.OPEN), agentx.open_payload(TIMEOUT, "keepalive-py")))
-        async with asyncio.timeout(TIMEOUT):
-            header, data = await _receive(reader)
+        header, data = await _receive(reader)
         uptime, error = Payload(header, data).numbers("IH")  # a format of `struct`
         if header.pdu != Pdu.RESPONSE or error:
             raise WireError(f"the session is refused with error {error}")
@@ -175,6 +176,12 @@ class Subagent:
             return await self.requests.answer(header, data)
         # Reached only if `guard` has caught an exception.
         return agentx.response(header, (), Error.GENERAL, index=1)
+
+    def _ping(self, writer: asyncio.StreamWriter) -> None:
+        """Ping the master for as long as this session lasts."""
+        if writer is self._writer:
+            self._send(Pdu.PING, b"")
+            asyncio.get_running_loop().call_later(PING_INTERVAL, self._ping, writer)
 
     def _register(self, root: Oid, writer: asyncio.StreamWriter) -> None:
         if writer is self._writer:  # a delayed retry may belong to a session that has ended
@@ -208,5 +215,6 @@ class Subagent:
 
 
 async def _receive(reader: asyncio.StreamReader) -> tuple[Header, bytes]:
-    header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
-    return header, await reader.readexactly(header.length)
+    async with asyncio.timeout(TIMEOUT):
+        header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
+        return header, await reader.readexactly(header.length)

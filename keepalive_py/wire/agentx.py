@@ -42,6 +42,7 @@ class Pdu(enum.IntEnum):
     UNDO_SET = 10
     CLEANUP_SET = 11
     NOTIFY = 12
+    PING = 13
     RESPONSE = 18
 
 

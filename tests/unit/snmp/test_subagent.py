@@ -1,4 +1,5 @@
 import asyncio
+import contextlib
 import struct
 
 import pytest
@@ -125,4 +126,26 @@ async def test_a_refused_subtree_is_a_problem_until_the_master_takes_it(tmp_path
         assert seen == [(Pdu.OPEN, []), (Pdu.REGISTER, []), (Pdu.REGISTER, ["snmp_refused"])]
         assert list(agent.problems()) == []
         writer.close()
+        await agent.close()
+
+
+@pytest.mark.slow
+async def test_a_session_lasts_while_pings_are_answered_and_is_then_opened_again(tmp_path, monkeypatch):
+    monkeypatch.setattr(subagent, "PING_INTERVAL", 0.01)
+    monkeypatch.setattr(subagent, "TIMEOUT", 1)
+    received = asyncio.Queue()
+
+    async def master(reader, writer):
+        """Answer the opening and three pings, and then nothing."""
+        with contextlib.closing(writer), contextlib.suppress(EOFError, OSError):
+            for _ in range(4):
+                header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
+                await reader.readexactly(header.length)
+                received.put_nowait(header.pdu)
+                writer.write(agentx.response(header, ()))
+            await reader.read()
+
+    async with await asyncio.start_unix_server(master, tmp_path / "master"), asyncio.timeout(30):
+        agent = subagent.Subagent(str(tmp_path / "master"), [])
+        assert [await received.get() for _ in range(5)] == [Pdu.OPEN, *[Pdu.PING] * 3, Pdu.OPEN]
         await agent.close()
