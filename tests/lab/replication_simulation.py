@@ -196,7 +196,7 @@ class World:
 
     # ------------------------------------------------------------ the network
 
-    async def start_server(self, serve, address, port, ssl):
+    async def start_server(self, serve, address, port):
         self.listeners[address] = serve
         return SimpleNamespace(close=lambda: self.listeners.pop(address))
 

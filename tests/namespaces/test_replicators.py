@@ -938,3 +938,25 @@ def test_other_programs_get_their_datagrams_on_loopback_and_no_heartbeat(pair, f
         sender.sendto(b"?", (address, port))
         assert listener.recv(9) == b"?"
     assert space.output(["nft", f"list set inet {rules.NAME} expected"]).count("expires") == 2
+
+
+def test_silent_connections_are_limited_and_keep_no_member_out(pair: Pair) -> None:
+    first, second = pair
+    first.start()
+    second.namespace.ip("addr add 10.9.0.7/24 dev peer")
+    with contextlib.ExitStack() as stack:
+        silent = [
+            stack.enter_context(
+                second.namespace.call(socket.create_connection, (FIRST, PORT), 5, (source, 0))
+            )
+            for source in ("10.9.0.7", SECOND)
+            for _ in range(50)
+        ]
+
+        def still_open() -> int:
+            return len(silent) - len(select.select(silent, [], [], 0)[0])
+
+        eventually(lambda: still_open() <= 2 * server.MAX_HANDSHAKES, within=TIMEOUT, what="the limit")
+        assert still_open() > 0, "the time limit has ended them, and not the limit on their number"
+        second.start()
+        eventually(lambda: all(node.status().is_copied for node in pair), within=TIMEOUT, what="copies")
