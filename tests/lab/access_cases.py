@@ -219,7 +219,9 @@ def trying(chain):
 @pytest.mark.real_clock  # its clients must meet the daemon at work
 def test_a_denied_client_never_gets_a_connection(chain):
     (other,) = chain.add_clients(4, [16])
-    many = [f"10.{50 + n // 250}.{n % 250}.{'1' if n % 2 else '0/25'}" for n in range(5000)]
+    many = [
+        f"10.{50 + n // 250}.{n % 250}.{'1' if n % 2 else '0/25'}" for n in range(20_000)
+    ]  # several transactions
     denying = group("deny", CLIENT[4], *many), service(4, 80, DENY, method="NAT")
     allowing = group("allow", other), service(4, 80, ALLOW)
 

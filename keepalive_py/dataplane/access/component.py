@@ -126,6 +126,7 @@ class AccessLists(Component):
         self._lists = Objects()
         self._lookup = _LookupMode(in_ipvs=self._dataplane == IPVS)
         self._tables: AccessTables | None = None  # None until there are lists to write or to remove
+        self._has_run = False  # a configuration has been applied
         # A thread keeps running when its caller is cancelled, so the next call has to wait for it.
         self._lock = threading.Lock()
         self._condition = Condition()  # runs `_maintain` in a loop, and shows its problems in the status
@@ -154,6 +155,7 @@ class AccessLists(Component):
     async def configure(self, config: Config) -> None:
         await self._pause_maintenance()
         await self._install_lists(has_old_services=False)
+        self._has_run = True
         self._condition.set(self._find_problems())
         if (self._policies.guarded or self._lingering) and self._is_possible:
             # Start the loop in the background. The status shows UNKNOWN if `_maintain` raises.
@@ -326,7 +328,7 @@ class AccessLists(Component):
         if self._tables is None:
             if not source.guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return
-            self._tables = AccessTables(self._namespace, self._reconciler.watch)
+            self._tables = AccessTables(self._namespace, self._reconciler.watch, had_no_lists=self._has_run)
         policies = source.by_service(in_ipvs=self._dataplane == IPVS)
         self._configured = policies
         unconfigured = self._unconfigured_guarded()

@@ -23,7 +23,7 @@ from keepalive_py.kernel.codecs import nft_objects as objects
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Chain, Objects, Set
 from keepalive_py.kernel.codecs.nft_steps import bytes_of, singly
-from keepalive_py.kernel.nft_socket import ChangeCount
+from keepalive_py.kernel.nft_socket import PART_BYTES, ChangeCount
 from keepalive_py.kernel.nft_table import Listing, NamedTable
 from keepalive_py.kernel_resources import ACCESS_COPY, ACCESS_TABLE, SERVICES_TABLE
 from keepalive_py.plan.table import ServiceKey
@@ -33,11 +33,19 @@ class AccessTables:
     """The two tables of the access lists: the main one, and its owned copy.
 
     `is_owned` is true if the copy exists, so that a firewall reload leaves the lists in force. `watch` is
-    `TableReconciler.watch`, which registers a table with the monitor of foreign changes.
+    `TableReconciler.watch`, which registers a table with the monitor of foreign changes. `had_no_lists` says
+    that the services are known to run without lists, which they then do until the new ones are complete.
     """
 
-    def __init__(self, namespace: str | None, watch: Callable[[NamedTable, str | None], None]) -> None:
+    def __init__(
+        self,
+        namespace: str | None,
+        watch: Callable[[NamedTable, str | None], None],
+        *,
+        had_no_lists: bool = False,
+    ) -> None:
         self.is_owned = False
+        self._had_no_lists = had_no_lists
         self._namespace = namespace
         self._main = _Table(ACCESS_TABLE, namespace)
         self._copy = _Table(ACCESS_COPY, namespace)
@@ -71,8 +79,11 @@ class AccessTables:
             self._in_use = [self._main]
         else:
             self._in_use = []
-        for table in self._in_use:
-            table.write(wanted)
+        if self.is_owned:
+            self._copy.write(wanted, may_close=not (self._had_no_lists or self._main.exists()))
+        if wanted.chains:
+            self._main.write(wanted, may_close=not (self._had_no_lists or self.is_owned))
+        self._had_no_lists = not wanted.chains
         for table in (self._main, self._copy):
             if table not in self._in_use:
                 table.remove()
@@ -99,7 +110,7 @@ class AccessTables:
         """Write again what another program has changed."""
         if self.may_differ():
             changes = self._main.foreign_changes()
-            self._main.write(self._wanted)
+            self._main.write(self._wanted, may_close=not self.is_owned)
             self._changes_at_comparison = changes
 
     def refused(self) -> Counter[ServiceKey]:
@@ -156,11 +167,12 @@ class _Table(NamedTable):
         # again, because an earlier process may have ended halfway.
         self._filled: set[str] = set()
 
-    def write(self, wanted: Objects) -> None:
-        """Fill the new sets of clients, then change all else."""
+    def write(self, wanted: Objects, *, may_close: bool) -> None:
+        """Fill the new sets of clients, then change all else. `may_close` says that no other table guards the
+        services meanwhile, although one should."""
         listing = self.listing(without_elements=CLIENT_SETS)
         if not listing.can_become(wanted) or listing.was_recreated:
-            self._replace(wanted)
+            self._replace(wanted, may_close)
             listing = self.listing(without_elements=CLIENT_SETS)
         self._filled &= listing.sets.keys()
         client_sets = [name for name in wanted.sets if name.startswith(CLIENT_SETS)]
@@ -176,19 +188,20 @@ class _Table(NamedTable):
         self.apply(present, Objects(wanted.chains, wanted.sets, other_elements))
         self.written_handle = self._handle
 
-    def _replace(self, wanted: Objects) -> None:
+    def _replace(self, wanted: Objects, may_close: bool) -> None:
         """Replace the whole table.
 
-        If the lists do not fit into one transaction, write a table that denies all clients of the guarded
-        services. `write` then fills the sets and opens the services.
+        The kernel holds 4 kB for each element of a transaction, and does nothing else meanwhile. So large
+        lists are left to `write`. Until it has filled them, the table is empty, or with `may_close` denies
+        all clients of the guarded services.
         """
         self._filled = set()
         whole = [*self.replacement(), *self.codec.changes(Objects(), wanted)]
-        if bytes_of(whole) <= self.max_transaction:
+        if bytes_of(whole) <= min(PART_BYTES, self.max_transaction):
             self.transact(whole)
             self._filled = set(wanted.sets)
         else:
-            self.apply(None, closed(wanted))  # None: replace whatever the kernel has
+            self.apply(None, closed(wanted) if may_close else Objects())  # None: whatever the kernel has
 
 
 def _present_objects(listing: Listing, wanted: Objects, client_sets: list[str]) -> Objects:
