@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import gc
 import platform
+import sys
 import weakref
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from keepalive_py.system.gc_control import THAW_INTERVAL, gc_frozen_after
+from keepalive_py.system.gc_control import THAW_GROWTH, gc_frozen_after
 
 
 class Request:
@@ -27,7 +28,7 @@ def _as_before() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_what_was_under_way_at_a_reload_is_freed_some_reloads_later() -> None:
+def test_what_was_under_way_at_a_reload_is_freed_once_the_process_has_grown() -> None:
     under_way = Request()
     seen = weakref.ref(under_way)
     with gc_frozen_after():
@@ -36,10 +37,22 @@ def test_what_was_under_way_at_a_reload_is_freed_some_reloads_later() -> None:
     gc.collect()
     assert seen() is not None, "it was not frozen: the test proves nothing"
 
-    for _ in range(THAW_INTERVAL):
+    with gc_frozen_after():
+        assert seen() is not None, "a small edit must not pay for a walk over all objects"
+    growth = [[] for _ in range(int(sys.getallocatedblocks() * 2 * (THAW_GROWTH - 1)))]
+    with gc_frozen_after():
+        assert seen() is None
+    del growth
+
+
+def test_a_collector_that_was_off_stays_off():
+    gc.disable()
+    try:
         with gc_frozen_after():
             pass
-    assert seen() is None
+        assert not gc.isenabled()
+    finally:
+        gc.enable()
 
 
 @pytest.mark.slow
