@@ -225,6 +225,7 @@ groups:
           and on (instance, service, server)
           keepalive_server_sampled_handshakes_total > keepalive_server_sampled_handshakes_total offset 30s
         for: 1m
+        keep_firing_for: 1m  # few clients return to such a server, so a window may have too few
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.server }} gets clients of {{ $labels.service }} from {{ $labels.instance }}, and almost none connects"

@@ -107,7 +107,7 @@ def read_sizes(*, in_ipvs: bool) -> Sizes:
 def _most_ipvs_buckets() -> int:
     """Return the largest number of buckets that the hash table of IPVS can have, or 0 if that is unknown.
 
-    From Linux 7.2 the table grows with its connections, up to the module's parameter, so its present size
+    From Linux 7.1 the table grows with its connections, up to the module's parameter, so its present size
     says nothing. Such a kernel is recognized by GROWTH_FACTOR. On older kernels the size is fixed.
     """
     if read_sysctl(GROWTH_FACTOR):
