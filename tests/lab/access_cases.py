@@ -107,6 +107,9 @@ def test_lists_admit_and_deny_clients_of_both_families(chain):
     assert "packets refused" in chain.ctl("status")
     chain.daemon.config.write_text(POOLS + "".join((group("allow"), group("deny"), *blocks)))
     chain.ctl("reload", "--confirm")
+    expect(chain, [], VIP[4])
+    chain.daemon.config.write_text(POOLS + "".join((group("deny"), *blocks)).replace(ALLOW, ""))
+    chain.ctl("reload", "--confirm")
     expect(chain, NUMBERS, VIP[4])
     assert "keepalive_py_access" not in firewall.tables(chain.node)
 
@@ -131,7 +134,7 @@ def test_a_restart_keeps_a_lost_allow_list_until_a_confirmation(chain, accident)
     expect(chain, [16, 17], VIP[4])
     assert "critical" in chain.problems()["access_list_kept"]
     chain.ctl(*re.search("`keepalive-ctl (.*?)`", chain.problems()["access_list_kept"])[1].split())
-    expect(chain, NUMBERS, VIP[4])
+    expect(chain, [] if accident == "emptied" else NUMBERS, VIP[4])
     assert "access_list_kept" not in chain.problems()
 
 
@@ -294,3 +297,13 @@ def test_one_table_outlasts_a_flush_and_the_other_the_daemon(chain):
         chain.daemon.kill()
         expect(chain, range(16, 20), VIP[4])
     assert connected == []
+
+
+def test_an_empty_allow_list_admits_nobody(chain):
+    chain.add_clients(4, NUMBERS)
+    services = service(4, 80, ALLOW, method="NAT"), service(4, 81, DENY, method="NAT")
+    chain.run(group("allow"), group("deny"), *services)
+    expect(chain, NUMBERS, VIP[4], 81)
+    expect(chain, [], VIP[4], 80)
+    chain.run(group("allow", "10.1.0.17"), group("deny"), *services)
+    expect(chain, [17], VIP[4], 80)

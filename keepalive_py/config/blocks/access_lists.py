@@ -1,6 +1,6 @@
 """`allow_address_group NAME { }`, `deny_address_group NAME { }`, and the keywords that attach them. Pure.
 
-They come from the keepalived of DPVS. As there, the deny list wins, and a list without lines has no effect.
+They come from the keepalived of DPVS. As there, the deny list wins. But an empty allow list admits nobody.
 
 A list *fails closed*: if one of its lines is invalid or may have been lost, the virtual servers that use the
 list serve nobody. Skipping that line could admit clients that the operator meant to deny.
@@ -79,7 +79,7 @@ def _check_complete(access_list: AccessList, draft: Draft, cause: str, has_empty
     """Return the list, with the entry UNREAD if it may have lost lines.
 
     The parser calls this after the block (see `Lines`). `cause` says why lines may be lost, or is ""."""
-    # An allow list without entries admits everybody. That is not intended if its `include` matched no file.
+    # An allow list is not meant to be empty if its `include` matched no file.
     if has_empty_include and not access_list.entries and draft.title.startswith(ALLOW):
         cause = cause or "its `include` matches no file"
     if cause:
@@ -165,9 +165,9 @@ def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Colle
     if any(allow_lists.get(name, True) for name in names):
         return
     for name in names:
-        note = f"{draft.title} admits all clients: fill the list, or remove `waddr_group_name`"
+        note = f"{draft.title} admits no client: fill the list, or remove `waddr_group_name`"
         draft.warn(
-            "empty-allow-list", f"{ALLOW} {name} has no lines: it denies nobody", note, field="allow_list"
+            "empty-allow-list", f"{ALLOW} {name} has no lines", note, field="allow_list"
         )
 
 

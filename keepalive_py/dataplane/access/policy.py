@@ -1,7 +1,7 @@
 """Finds which access lists a service has, and which clients they deny. Pure.
 
-A deny list wins over an allow list. If a service has allow lists, a client must be in one of them. A list
-without entries has no effect. An entry is a range of addresses, or a `str` for a line that is not valid.
+A deny list wins over an allow list. If a service has allow lists, a client must be in one of them. So an
+allow list without entries admits nobody. An entry is a range of addresses, or a `str` for an invalid line.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Policies:
                 self._faults[block, name] = _fault(f"{block} {name}", access_list)
             if fault := self._faults[block, name]:
                 return Policy(fault=fault)
-            if access_list and access_list.entries:
+            if block == ALLOW or (access_list and access_list.entries):
                 names[block] += (name,)
         return Policy(names[ALLOW], names[DENY])
 
@@ -103,7 +103,7 @@ class Policies:
         """Return why the lists deny a client, or "" if they admit it."""
         allow_lists = []
         for block, name, access_list in self._lists(vs):
-            if not access_list or not access_list.entries:
+            if access_list is None:
                 continue
             for entry in access_list.entries:
                 if not isinstance(entry, str) and client in entry:

@@ -60,7 +60,7 @@ def test_an_empty_allow_list_is_a_warning(tmp_path, capsys):
     _, *printed = run(
         tmp_path, capsys, "check", "allow_address_group a {\n}\n" + SERVICE % "waddr_group_name a"
     )
-    assert "it denies nobody" in "".join(printed)
+    assert "admits no client" in "".join(printed)
 
 
 def policy(tmp_path, text):

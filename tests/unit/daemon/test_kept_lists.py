@@ -71,10 +71,6 @@ ON_PURPOSE = {
     ),
     "a comment in place of the side file": (IN_SIDE, {SIDE: "# none\n"}),
     "a removed include": (IN_BLOCK, {MAIN: LIST + service(), "acl/a.conf": None}),
-    "a list that was always empty": (
-        {MAIN: EMPTY + service(ATTACHED)},
-        {MAIN: EMPTY + service(ATTACHED, 80, 2)},
-    ),
 }
 
 
@@ -208,8 +204,9 @@ async def test_other_edits_go_on_and_only_a_confirmation_of_its_own_drops_the_li
         assert await node.reload({MAIN: main + "wrong\nworse\n"})
         refusal = await node.reload({MAIN: main}, confirm=True)
         assert "without its access list" in refusal["remedy"]
-        assert (await node.reload({}, confirm=True), node.state()) == (None, (EVERYBODY, False))
-    assert await node.restart({}) == (EVERYBODY, False)
+        clients = [] if name == "an emptied list" else EVERYBODY
+        assert (await node.reload({}, confirm=True), node.state()) == (None, (clients, False))
+    assert await node.restart({}) == (clients, False)
 
 
 @pytest.mark.slow
@@ -218,7 +215,7 @@ async def test_a_confirmation_of_the_same_files_outlasts_a_restart(node):
         await node.restart(files)
     async with node.started():
         assert await node.reload({}, confirm=True) is None
-    assert await node.restart({}) == (EVERYBODY, False)
+    assert await node.restart({}) == ([], False)
 
 
 @pytest.mark.slow

@@ -124,7 +124,7 @@ def test_a_new_kind_of_warning_is_a_loss():
     ("absent", "why"),
     [
         ("lb_kind DR", "from DR to NAT"),
-        ("10.7.0.0/16", "denies nobody"),
+        ("10.7.0.0/16", "has no lines"),
         ("10.8.0.2", "would turn to multicast"),
         ("waddr_group_name a", ""),
         ("unicast_peer {\n10.8.0.2\n}", ""),

@@ -55,10 +55,10 @@ async def test_the_status_names_what_was_emptied(mock_daemon):
     assert problems() == {}
     assert await lb.reload(service(hosts=()) + instance % "")
     assert [each.where for each in problems().values()] == ["192.0.2.10:80", "V"]
-    opened = "allow_address_group a {\n}\n" + service(more="waddr_group_name a\n")
-    assert not await lb.reload(opened)
-    assert await lb.reload(opened, confirm=True)
-    assert "admits all clients" in problems()["config_left_out"].evidence
+    emptied = "allow_address_group a {\n}\n" + service(more="waddr_group_name a\n")
+    assert not await lb.reload(emptied)
+    assert await lb.reload(emptied, confirm=True)
+    assert "admits no client" in problems()["config_left_out"].evidence
 
 
 @pytest.mark.slow
