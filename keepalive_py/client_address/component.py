@@ -158,11 +158,19 @@ class ModuleManager(Component):
 
     def problems(self) -> list[Problem]:
         remedy = "see keepalive-ctl toa status"
-        return [
+        failures = [
             Problem("toa_module", state.word(), f"kernel module {name}", state.error, remedy)
             for name, state in self.states.items()
             if state.error or state.status is Tristate.NO
         ]
+        return [*failures, *filter(None, (state.trust_problem for state in self.states.values()))]
+
+    def require_trust(self, config: Config) -> None:
+        """Raise ModuleRefused if `config` would load an eBPF program that lacks `trust`. Blocks."""
+        block = block_of(config)
+        if block is not None and not block.watch_only:
+            for module in block.modules:
+                self._loader.require_trust(module)
 
     def status_of(self, name: str) -> Tristate | None:
         """Return whether a module works, None if it is not in the block."""
@@ -200,6 +208,8 @@ class ModuleManager(Component):
         for name, state in states.items():
             if name not in old or old[name].word() != state.word():
                 self._log_state(state)
+            if (problem := state.trust_problem) and self._logged.is_new(name, problem.kind):
+                log.condition(problem.kind, f"{problem}; {problem.remedy}", is_error=True)
             for text in (state.error, *state.warnings):
                 if text and self._logged.is_new(name, text):
                     line = text if text.startswith("module ") else f"module {name}: {text}"

@@ -20,6 +20,8 @@ from keepalive_py.system.syscalls import NUMBERS, processor
 
 __all__ = ["HostFacts", "ModuleRefused", "explain", "other_parameters", "unknown_parameter", "wrong_kernel"]
 
+TRUST_REMEDY = "add `trust NETWORK` with the local addresses of the balancers"
+
 
 class ModuleRefused(KeepaliveError):
     """A module was not loaded or unloaded. `what_to_do` is advice for the operator."""

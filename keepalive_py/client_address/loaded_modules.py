@@ -1,4 +1,7 @@
-"""Remembers which modules keepalive_py has loaded since boot, so that it unloads no others."""
+"""Remembers which modules keepalive_py has loaded since boot, so that it unloads no others.
+
+The same file says whether the eBPF program last ran without `trust`. That outlasts a boot.
+"""
 
 from __future__ import annotations
 
@@ -31,8 +34,11 @@ class LoadedByUs:
             self._names = set(names)
         return frozenset(self._names)
 
-    def add(self, name: str) -> None:
-        self._write(self.read() | {name})
+    def ran_without_trust(self) -> bool:
+        return bool(self._store.load(FILE, _ran_without_trust))
+
+    def add(self, name: str, *, has_trust: bool = False) -> None:
+        self._write(self.read() | {name}, has_trust=has_trust)
 
     def remove(self, name: str) -> None:
         self._write(self.read() - {name})
@@ -42,6 +48,12 @@ class LoadedByUs:
             return None
         return parse_each(typed(saved["loaded"], list), lambda name: typed(name, str))
 
-    def _write(self, names: frozenset[str]) -> None:
+    def _write(self, names: frozenset[str], *, has_trust: bool = False) -> None:
         self._names = set(names)
-        self._store.save(FILE, {"boot": self._boot, "loaded": sorted(names)})
+        without_trust = not has_trust and self.ran_without_trust()
+        self._store.save(FILE, {"boot": self._boot, "loaded": sorted(names), "without_trust": without_trust})
+
+
+def _ran_without_trust(saved: Json) -> bool:
+    """0.10.0 did not record this, and ran the program with or without `trust`."""
+    return typed(saved.get("without_trust", bool(saved["loaded"])), bool)

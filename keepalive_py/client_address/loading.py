@@ -25,6 +25,7 @@ from keepalive_py.client_address.ebpf.listeners import save_syn
 from keepalive_py.client_address.ebpf.reader import load_program, unload_program
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.load_errors import (
+    TRUST_REMEDY,
     ModuleRefused,
     explain,
     other_parameters,
@@ -85,14 +86,25 @@ class Loader:
         self._confirm(module)
         return True
 
+    def require_trust(self, module: ToaModule) -> None:
+        """Raise ModuleRefused for an eBPF program without `trust`, unless this host has run it like that.
+
+        Such a host goes on trusting the private networks. Otherwise all its clients would suddenly have the
+        private addresses of the nodes.
+        """
+        if module.is_program and not module.trust and not self.ours.ran_without_trust():
+            place = f" at {module.where.file}:{module.where.line}" if module.where else ""
+            raise ModuleRefused(module.name, f"`source program`{place} has no `trust`", TRUST_REMEDY)
+
     def _load_program(self, module: ToaModule) -> bool:
         """Load the eBPF program, or replace it by this version with these settings."""
+        self.require_trust(module)
         try:
             is_new = load_program(module)
             save_syn()  # makes the sockets that already listen keep each SYN, for the program to read
         except (KeepaliveError, OSError) as error:
             raise ModuleRefused(module.name, str(error)) from None
-        self.ours.add(module.name)
+        self.ours.add(module.name, has_trust=bool(module.trust))
         return is_new
 
     def unload(self, module: ToaModule) -> None:

@@ -15,13 +15,14 @@ from keepalive_py.client_address import verdict
 from keepalive_py.client_address.ebpf.reader import loaded_program, program_counters
 from keepalive_py.client_address.flavours import Wanted, as_loaded
 from keepalive_py.client_address.kernel import LoadedModule, loaded_module
-from keepalive_py.client_address.load_errors import other_parameters
+from keepalive_py.client_address.load_errors import TRUST_REMEDY, other_parameters
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.statistics import Counter
 from keepalive_py.client_address.statistics import parse as parse_statistics
 from keepalive_py.client_address.verdict import ModuleOutcome, Result
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.eligibility import Tristate
+from keepalive_py.problem import Problem, Severity
 
 __all__ = ["ModuleState", "health_of", "inspect"]
 
@@ -53,6 +54,16 @@ class ModuleState:
         if self.results is None and self.wanted.layouts:
             return Tristate.UNKNOWN
         return verdict.overall_status(self.results or (), loaded=self.loaded is not None)
+
+    @property
+    def trust_problem(self) -> Problem | None:
+        """The problem of an eBPF program that runs without `trust`."""
+        config = self.wanted.config
+        if self.loaded is None or not config.is_program or config.trust:
+            return None
+        what = "every private host can claim any client address"
+        where = f"module {self.name}"
+        return Problem("toa_trust_missing", what, where, "no `trust`", TRUST_REMEDY, Severity.CRITICAL)
 
     @property
     def read_by(self) -> tuple[str, ...]:

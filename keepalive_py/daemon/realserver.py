@@ -12,6 +12,7 @@ from typing import Final
 
 from keepalive_py.client_address.agent import Agent
 from keepalive_py.client_address.component import ModuleManager, block_of
+from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.file_watch import FileWatch
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
@@ -23,6 +24,7 @@ from keepalive_py.system.systemd import ServiceNotifier
 __all__ = ["RealServer"]
 
 EXIT_OK: Final = 0
+EXIT_CONFIG: Final = 2  # after which the unit does not restart the agent
 
 
 class RealServer:
@@ -42,6 +44,9 @@ class RealServer:
         self.watch: FileWatch | None = None
 
     async def run(self) -> int:
+        if why := self.missing_trust(self.ready):
+            log.event(f"Cannot run the configuration: {why}", is_error=True)
+            return EXIT_CONFIG
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(log.on_loop_exception)
         for number in (signal.SIGTERM, signal.SIGINT):
@@ -66,6 +71,15 @@ class RealServer:
         await self.agent.close()
         await self.modules.close()
         return EXIT_OK
+
+    def missing_trust(self, loaded: LoadedConfig) -> str:
+        """Return why the configuration cannot run for lack of `trust`, or ""."""
+        assert loaded.config is not None
+        try:
+            self.modules.require_trust(loaded.config)
+        except ModuleRefused as refused:
+            return str(refused)
+        return ""
 
     async def configure(self, ready: LoadedConfig) -> None:
         assert ready.config is not None
@@ -106,7 +120,7 @@ class RealServer:
         if self.watch is not None:
             # If these files are refused, the operator corrects them next, also a newly included one.
             self.watch.configure((*loaded.watched, *self.ready.watched), loaded.begun)
-        if why := validate_reload(self.options, self.ready, loaded).refusal:
+        if why := validate_reload(self.options, self.ready, loaded).refusal or self.missing_trust(loaded):
             log.info(f"Cannot apply the configuration: {why}; correct that, or restart")
             log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)
             return
@@ -122,4 +136,6 @@ class RealServer:
 
     def report_status(self) -> None:
         states = self.modules.states.values()
-        self.systemd.status("; ".join(f"{state.name}: {state.word()}" for state in states))
+        parts = [f"{state.name}: {state.word()}" for state in states]
+        parts += [f"critical: {state.trust_problem}" for state in states if state.trust_problem]
+        self.systemd.status("; ".join(parts))

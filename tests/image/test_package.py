@@ -62,7 +62,7 @@ def blocks_of(page: str, heading: str = "") -> list[str]:
 # Each has a test, and .ci/run runs TEST. The first line of BUILD builds the package.
 DEMO, TEST, BUILD, REPLACE = blocks_of("README.md")
 CONFIGURE, PREPARE, START = blocks_of("docs/install.md", "Start it")
-REAL_SERVER = blocks_of("docs/toa.md", "Set up a real server")[0].splitlines()[0]
+REAL_SERVER = " && ".join(blocks_of("docs/toa.md", "Set up a real server")[0].splitlines()[:3])
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,7 @@ import pytest
 from lab.fullnat import VIP
 from lab.handshake import MSS, Handshake, fragments_of, send_behind_extension, send_padded
 from lab.needs import lacking, without_nat_by_nftables
-from lab.toa import ToaLab, wait_for
+from lab.toa import SERVER, ToaLab, wait_for
 
 from keepalive_py.client_address.ebpf.reader import loaded_program, unload_program
 from keepalive_py.net import Endpoint
@@ -247,3 +247,20 @@ def upload(lab: ToaLab, family: int) -> None:
     file = Path(line.split()[-1])
     assert hashlib.sha256(file.read_bytes()).digest() == hashlib.sha256(body).digest()
     file.unlink()
+
+
+@pytest.mark.parametrize(
+    ("family", "claimed", "is_believed"),
+    [
+        (4, "198.51.100.127", True), (4, "127.0.0.1", False), (4, "127.9.9.9", False),
+        (6, "2001:db8::1", True), (6, "::1", False), (6, "::ffff:127.0.0.1", False), (6, "127.0.0.1", False),
+    ],
+)  # fmt: skip
+def test_a_trusted_sender_cannot_name_loopback(lab: ToaLab, family: int, claimed: str, is_believed) -> None:
+    packed = ip_address(claimed).packed
+    option = bytes((254, 4 + len(packed))) + b"\x1a\x0a" + packed
+    target = Endpoint(ip_address(SERVER[family]), PLAIN)
+    local_address = "10.200.0.1" if family == 4 else "fd03::1"
+    _, reply = lab.node.call(Handshake(MSS + option, option, option).run, target, local_address)
+    address, port, _ = reply.split()
+    assert ((address, port) == (claimed, "6666"), port == "6666") == (is_believed, is_believed)

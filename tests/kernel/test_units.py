@@ -201,7 +201,7 @@ virtual_server 192.0.2.1 80 {
     }
 }
 """
-REALSERVER = "toa {\n module toa {\n source program\n }\n listen 127.0.0.1 6604\n}\n"
+REALSERVER = "toa {\n module toa {\n source program\n trust 10.200.0.0/24\n }\n listen 127.0.0.1 6604\n}\n"
 
 
 def ask_agent() -> str:

@@ -88,9 +88,9 @@ class Handshake:
     send: Sender = send_plain
     limit: float = 10.0
 
-    def run(self, target: Endpoint) -> tuple[Endpoint, str]:
+    def run(self, target: Endpoint, source: str = "") -> tuple[Endpoint, str]:
         """Return the client's own address and the reply; "" if there is none."""
-        with closing(RawPort(target)) as port:
+        with closing(RawPort(target, source)) as port:
             connection = _Connection(port, self.send, self.limit)
             try:
                 return port.source, self._converse(connection)

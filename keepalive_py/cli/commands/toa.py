@@ -408,6 +408,8 @@ def _status_lines(state: ModuleState) -> Iterator[str]:
             yield f"  {name}={'(not readable)' if value is None else value}"
     if state.error:
         yield f"  error: {state.error}"
+    if problem := state.trust_problem:
+        yield f"  critical: {problem.what}; {problem.remedy}"
 
 
 def _verify_lines(state: ModuleState) -> Iterator[str]:

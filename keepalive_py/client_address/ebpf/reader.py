@@ -36,7 +36,7 @@ KINDS: Final = (254, 253, 200)
 MAPPED_PREFIX_LENGTH: Final = 96  # the maps have IPv4 networks inside ::ffff:0:0/96
 # Always trusted, because the test handshake uses these addresses. Only root can send the option from them.
 LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
-# The networks from which the option is trusted unless `trust` is configured.
+# Trusted without `trust`, which `Loader` allows only on a host that has run like that.
 PRIVATE: Final = tuple(
     map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )

@@ -166,9 +166,7 @@ def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Colle
         return
     for name in names:
         note = f"{draft.title} admits no client: fill the list, or remove `waddr_group_name`"
-        draft.warn(
-            "empty-allow-list", f"{ALLOW} {name} has no lines", note, field="allow_list"
-        )
+        draft.warn("empty-allow-list", f"{ALLOW} {name} has no lines", note, field="allow_list")
 
 
 def unattached_lists(

@@ -244,8 +244,8 @@ class ToaModule:
         PrefixKind(),
         repeated=True,
         default=(),
-        doc="Network of balancers that `source program` trusts; by default loopback, 10.0.0.0/8, "
-        "172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10 and fc00::/7.",
+        doc="Network of the balancers from which `source program` accepts the option, besides loopback. The "
+        "program needs at least one.",
     )
     optional: bool = keyword(
         "optional",

@@ -6,7 +6,8 @@
  * the handshake, or the first data if the listener waits for data (TCP_DEFER_ACCEPT). Then in the SYN, which
  * the kernel keeps for listeners with TCP_SAVE_SYN.
  *
- * Only networks in `trusted` are believed: a client that reaches the server directly could send any address. */
+ * Only networks in `trusted` are believed: a client that reaches the server directly could send any address.
+ * Nobody is believed who names a loopback address, because applications give such clients special rights. */
 #include "toa.h"
 
 #define SOL_TCP 6
@@ -89,6 +90,13 @@ INLINE bool is_trusted(struct bpf_sock_ops *ops)
 	return map_lookup(&trusted, &peer);
 }
 
+INLINE bool is_loopback(const struct address *address)
+{
+	if (address->word[0] || address->word[1]) return false;
+	if (!address->word[2]) return address->word[3] == __builtin_bswap32(1);
+	return address->word[2] == __builtin_bswap32(0xffff) && (address->word[3] & 0xff) == 127;
+}
+
 /* Copies the TCP header of the segment, and returns its length. */
 INLINE __u32 copy_header(struct bpf_sock_ops *ops, __u8 *to)
 {
@@ -118,6 +126,7 @@ INLINE void on_established(struct bpf_sock_ops *ops)
 			return count(&counters, WITHOUT_OPTION);
 		source = FROM_SYN;
 	}
+	if (is_loopback(&own->client.address)) return count(&counters, NOT_TRUSTED);
 	stored = socket_storage(&clients, socket, 0, BPF_SK_STORAGE_GET_F_CREATE);
 	if (!stored) return;
 	*stored = own->client;

@@ -111,3 +111,14 @@ def test_with_watch_the_correction_of_a_refused_new_include_is_enough(server: Re
     server.says("Reload refused, the running configuration stays")
     included.write_text(BLOCK.format(port=other, more=""))
     server.says("Reload complete")
+
+
+@pytest.mark.slow
+def test_a_reload_cannot_add_the_program_without_trust(server: RealServer) -> None:
+    port = free_port()
+    server.write(port)
+    server.begin()
+    server.write(port, "module toa {\nsource program\n}")
+    server.process.send_signal(signal.SIGHUP)
+    until(lambda: any("Reload refused" in line for line in server.lines()), "the refusal")
+    assert any("has no `trust`" in line for line in server.lines())

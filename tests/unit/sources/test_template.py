@@ -257,6 +257,12 @@ def test_the_script_configures_the_agent_of_a_real_server(write: Write) -> None:
     assert [str(network) for network in block.modules[0].trust] == ["10.200.0.0/16"]
 
 
+def test_the_script_needs_trust_for_the_agent(tmp_path: Path) -> None:
+    values = tmp_path / "values.yaml"
+    values.write_text("method: FNAT\ntoa: program\n")
+    assert "trust" in rendered(str(BUNDLED_TEMPLATES / "real_server.sh.j2"), str(values), "").error.summary
+
+
 def test_the_unit_that_comes_with_us(tmp_path: Path) -> None:
     made = rendered(
         str(BUNDLED_TEMPLATES / "keepalive-py.service.j2"), str(BUNDLED_TEMPLATES / "service.values.yaml"), ""
