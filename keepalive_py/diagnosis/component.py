@@ -637,7 +637,7 @@ def _inspect(
             for service in islice(services_of(config, [vs], marks), MAX_ADDRESSES):
                 shortened = replace(service, servers=service.servers[:MAX_SERVERS])
                 problems += problems_of(checks.examine(shortened, table))
-                problems += defeated_rules.problems(service)
+                problems += defeated_rules.problems(service, table)
         return merged(
             problem for problem in problems if not (is_suspicion(problem) and problem.where in served)
         )

@@ -22,6 +22,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs import nft_rules
 from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, change_of, rule_name, sets_value
 from keepalive_py.net import NFTABLES, Family
+from keepalive_py.plan.table import Table
 from keepalive_py.problem import Problem
 
 
@@ -39,8 +40,11 @@ class DefeatedRules:
         self._filters = InputFilters(checks, access_policies)
         self._rules: dict[tuple[Hook, Family], list[_ReachableRule]] = {}
 
-    def problems(self, service: Service) -> list[Problem]:
-        """Return the problems of a service. Plain IPVS, whose packets pass `input`, has none."""
+    def problems(self, service: Service, table: Table | None) -> list[Problem]:
+        """Return the problems of a service. Plain IPVS, whose packets pass `input`, has none.
+
+        `table` is that of the kernel, or None if it is unknown.
+        """
         if self._checks.passes_input:
             return []
         # A service without an address is selected by a firewall mark.
@@ -48,7 +52,9 @@ class DefeatedRules:
         problems: list[Problem] = []
         # If the rules cannot be read, `NodeChecks` reports that at its firewall step.
         with contextlib.suppress(KeepaliveError, OSError):
-            problems += self._filters.bypassed(service)  # it serves clients that a rule in `input` denies
+            entry = table.get(service.table_key) if table else None
+            if entry is None or entry.destinations:  # a service without servers serves no denied client
+                problems += self._filters.bypassed(service)
             problems += islice(find(service), 1)  # only the first such rule is reported
         return problems
 

@@ -517,7 +517,7 @@ class Doctor:
             # The remaining findings are not weighed.
             self._add_unobserved_steps(service, report)
             report.findings += [
-                failed(Step.FIREWALL, problem) for problem in defeated_rules.problems(service)
+                failed(Step.FIREWALL, problem) for problem in defeated_rules.problems(service, self._table)
             ]
             # If other clients are served, the access list just does its job, and is not reported.
             if denied and not report.is_seen:

@@ -45,7 +45,7 @@ class State(enum.Enum):
     """The reason of a server's weight; the same word in API, page and commands."""
 
     UP = "up"
-    CLOSED = "closed"  # the access list of its service cannot be installed
+    CLOSED = "closed"  # its service cannot keep denied clients out
     DRAINED = "drained"
     DISABLED = "disabled"
     LEAVING = "leaving"  # its source does not list it any more, and its connections go on

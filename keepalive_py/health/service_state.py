@@ -237,7 +237,7 @@ class ServiceState:
       are the lines of its group.
     - `suspended`: ha_suspend is set, none of its addresses is on this host, and verdicts are ignored.
     - `since`: the time of the last quorum change.
-    - `closed`: its access list cannot be installed.
+    - `closed`: its access list cannot be installed, or its clients would bypass the firewall.
     - `reported_tier`: the tier that the last events have reported.
     - `sorry_twin`: the real server that is also the sorry server.
     - `was_in_use`: the service is known to have worked. Either a check that had passed has failed since the

@@ -145,9 +145,8 @@ class AccessKeywords:
         Flag(),
         default=False,
         since="ours",
-        doc="Do not report the problem `filter_bypassed` for this service. With the nftables dataplane, "
-        "packets bypass the host's firewall rules in `input`, so clients that these rules deny are "
-        "served, with or without this flag.",
+        doc="Accept that, with the nftables dataplane, this service serves clients that the host's firewall "
+        "denies in `input`. The problems `fallback_closed` and `filter_bypassed` then do not apply.",
     )
 
 

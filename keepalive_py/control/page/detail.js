@@ -141,7 +141,7 @@ const LABELS = {
   suppressed: "up, damped for flapping",
   waiting: "up, waiting for the quorum or DNS",
   standby: "up, on standby",
-  closed: "closed, no access list",
+  closed: "closed, no access control",
   ejected: "ejected, clients fail",
   leaving: "leaving, has left its source",
 };

@@ -48,7 +48,7 @@ class DesiredTable:
         withheld: Callable[[], Collection[ServiceKey]],
     ) -> None:
         self.fwmarks: FwmarkAllocation = NO_MARKS  # of groups that are matched by firewall mark
-        self.withheld = withheld  # returns the services that get no servers, for lack of their access list
+        self.withheld = withheld  # returns the services that get no servers, to keep denied clients out
         self._running = running
         self._dataplane = dataplane
         self._overrides = overrides

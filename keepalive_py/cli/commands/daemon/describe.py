@@ -24,7 +24,7 @@ STATES |= {state: ("red", state) for state in ("down", "kept", "ejected", "close
 # Why a server in one of these states gets no new connections.
 REASONS = {
     "waiting": "the sorry server is in use",
-    "closed": "the access list of its service cannot be installed",
+    "closed": "its service is closed, because denied clients cannot be kept out",
     "leaving": "it has left its source, and its connections go on",
 }
 # For a server that its source, such as DNS, has dropped, and that the daemon retains for now. Its

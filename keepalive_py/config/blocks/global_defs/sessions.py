@@ -76,8 +76,7 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Set bypass_input_filter for all virtual servers: do not report the problem `filter_bypassed` "
-        "when their packets bypass the host's firewall rules in `input`.",
+        doc="Set bypass_input_filter for all virtual servers.",
     )
     syn_proxy_rate: int = keyword(
         "syn_proxy_rate",
