@@ -1,4 +1,4 @@
-"""`--watch`: reload when the configuration files change."""
+"""`--watch`: reload when the configuration files change, or the tokens and certificates that they name."""
 
 from __future__ import annotations
 
@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.preprocess.includes import escaped
+from keepalive_py.config.references import references
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.system import log
 
@@ -38,7 +40,8 @@ class ConfigWatch(Component):
                 self._watch = FileWatch(self._reload, log.event)
                 # If a saved generation runs, its files were not read from the disk and may be gone, which is
                 # no change.
-                self._watch.configure(loaded.watched, loaded.begun, () if loaded.generation else loaded.files)
+                files = () if loaded.generation else loaded.files
+                self._watch.configure(_patterns(loaded), loaded.begun, files)
                 self._watch.on_applied(loaded.files)
 
     async def configure(self, config: Config) -> None:
@@ -57,8 +60,16 @@ class ConfigWatch(Component):
         """
         with log.attempt(self.name):
             if self._watch is not None:
-                self._watch.configure((*loaded.watched, *running.watched), loaded.begun)
+                self._watch.configure((*_patterns(loaded), *_patterns(running)), loaded.begun)
 
     async def release(self, *, keep_table: bool) -> None:
         if self._watch is not None:
             self._watch.close()
+
+
+def _patterns(loaded: LoadedConfig) -> tuple[str, ...]:
+    """Return the patterns of all files that a reload reads. Tracked files take effect without one."""
+    config = loaded.config or Config()
+    named = {reference.name for reference in references(config) if reference.kind == "file"}
+    tracked = {file.path for file in config.track_files.values()}
+    return (*loaded.watched, *map(escaped, sorted(named - tracked)))

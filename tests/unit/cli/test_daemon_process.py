@@ -428,6 +428,23 @@ def test_the_control_room_follows_the_configuration(daemon: Daemon, server: sock
     assert not (daemon.directory / "control.sock").exists()
 
 
+@pytest.mark.slow
+def test_a_watch_ends_a_revoked_token(daemon: Daemon) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    first, second = "a-token-that-is-long-enough", "another-token-that-is-long-enough"
+    tokens = daemon.directory / "tokens"
+    tokens.write_text(f"alice operator {first}\n")
+    tokens.chmod(0o600)
+    block = f"control {{\n listen 127.0.0.1:{port}\n tokens {tokens}\n}}\n"
+    daemon.config.write_text(daemon.config.read_text() + block)
+    daemon.start("--watch")
+    until(lambda: asked(port, first) == 200, "the API on TCP")
+    tokens.write_text(f"bob operator {second}\n")
+    daemon.says("Reload complete")
+    assert (asked(port, second), asked(port, first)) == (200, 401)
+
+
 def asked(port: int, token: str) -> int:
     """The status of an answer; 0: nobody is there."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)
