@@ -126,7 +126,7 @@ class VrrpComponent(Component):
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
         # Why this Python cannot run an instance, by its name.
-        self._unsupported_by_python: dict[str, str] = {}
+        self._unrunnable: dict[str, str] = {}
         self._has_all_services = True  # every virtual server is at an address of VRRP
         self._masters_from_keepalived: tuple[str, ...] = ()  # masters that were taken over from keepalived
         self._node = node
@@ -165,10 +165,12 @@ class VrrpComponent(Component):
         """Apply a configuration: start the VRRP process, reconfigure it, or stop it if it is not needed."""
         before = self._settings
         self._settings = self._settings_of(config)
-        self._unsupported_by_python = {}
+        self._unrunnable = {}
         for name, instance in config.vrrp_instances.items():
             if lack := lack_of_instance(instance, config.global_defs):
-                self._unsupported_by_python[name] = lack
+                self._unrunnable[name] = lack
+            elif instance.hmac is not None and not instance.hmac.can_sign:
+                self._unrunnable[name] = "the active key of auth_hmac is missing"
         self._has_all_services = has_all_services(config)
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
@@ -383,14 +385,14 @@ class VrrpComponent(Component):
     def _yielding_instances(self) -> dict[str, str]:
         """Return the instances that must not be master even on the last node, each with the reason.
 
-        They are drained, or their services have no dataplane, or this Python cannot run them.
+        They are drained, their services have no dataplane, they lack their key, or Python cannot run them.
         """
         # `blocker_of` says why the node cannot forward one of these addresses. With a dataplane, that makes
         # an instance only unfit, so no address is tested here.
         tracked: dict[str, list[Address]] = {}
         if self._node.fitness.lacks_dataplane:
             tracked = self._addresses_by_instance(only_tracked=True)
-        yielding = dict(self._unsupported_by_python)
+        yielding = dict(self._unrunnable)
         for name, addresses in self._addresses_by_instance().items():
             reason = self._node.drain_of(addresses) or self._node.blocker_of(tracked.get(name, ()))
             if reason:

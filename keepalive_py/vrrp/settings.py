@@ -215,7 +215,7 @@ def _hmac(block: HmacAuthentication | None, interval: float, strict: bool) -> Hm
         keys=tuple((key.id, decode_key(key.secret)) for key in block.keys if key.secret is not None),
         active_key=block.active_key,
         window=window if block.compares_time else 0,
-        signs=strict or block.mode != "receive-only",
+        signs=block.can_sign and (strict or block.mode != "receive-only"),
         is_required=strict or block.mode == "enforce",
     )
 

@@ -5,11 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from keepalive_py.config.blocks.vrrp.authentication import (
-    NO_ACTIVE_KEY,
-    HmacKey,
-    find_key_mistake,
-)
+from keepalive_py.config.blocks.vrrp.authentication import HmacKey, find_key_mistake
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity
@@ -26,7 +22,7 @@ def read_hmac_keys(loaded: Loaded) -> Loaded:
     """Fill in the keys that are kept in files.
 
     As in keepalived, a key that cannot be used is left out with an error. If that is the active key, the
-    instance's whole `auth_hmac` is left out.
+    instance waits for it in the mode `enforce`. In the other modes, its whole `auth_hmac` is left out.
     """
     config = loaded.config
     if config is None:
@@ -61,8 +57,8 @@ class _Reader:
             return instance
         hmac = replace(instance.hmac, keys=tuple(self._read_keys(instance)))
         if not hmac.can_sign:  # the active key is not among the usable ones
-            self._report(instance, NO_ACTIVE_KEY.format(hmac.active_key))
-        return replace(instance, hmac=hmac if hmac.can_sign else None)
+            self._report(instance, hmac.missing_key)
+        return replace(instance, hmac=hmac if hmac.applies else None)
 
     def _read_keys(self, instance: VrrpInstance) -> Iterator[HmacKey]:
         for key in _keys(instance):

@@ -239,4 +239,5 @@ def test_a_key_can_stand_in_a_file(tmp_path: Path, content: str | None, mode: in
     assert str(file) in loaded.watched
     assert loaded.config is not None
     hmac = build_settings(loaded.config).routers[0].hmac
-    assert (None if hmac is None else hmac.keys) == (((1, KEY.encode()),) if status != 5 else None)
+    assert (hmac.keys, hmac.signs) == ((((1, KEY.encode()),), True) if status != 5 else ((), False))
+    assert hmac.is_required

@@ -18,7 +18,7 @@ from keepalive_py.config.schema.value_types import Choice, Integer, Text, words_
 from keepalive_py.config.secret import HIDDEN, Secret
 
 __all__ = [
-    "NO_ACTIVE_KEY", "Authentication", "HmacAuthentication", "HmacKey", "check_authentication", "decode_key",
+     "Authentication", "HmacAuthentication", "HmacKey", "check_authentication", "decode_key",
     "find_key_mistake",
 ]  # fmt: skip
 
@@ -26,7 +26,6 @@ PASSWORD_LENGTH: Final = 8
 KEY_LENGTHS: Final = (32, 64)  # the minimum and the maximum, in bytes
 HEX: Final = "hex:"
 FILE: Final = "file:"
-NO_ACTIVE_KEY: Final = "auth_hmac has no usable key {} (active_key): adverts are not authenticated"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -112,6 +111,17 @@ class HmacAuthentication:
     def can_sign(self) -> bool:
         return any(key.id == self.active_key for key in self.keys)
 
+    @property
+    def applies(self) -> bool:
+        """Without its active key, the block is left out as in keepalived, unless it is to be enforced."""
+        return self.can_sign or self.mode == "enforce"
+
+    @property
+    def missing_key(self) -> str:
+        """The message for a block that cannot sign."""
+        effect = "the instance waits in FAULT" if self.applies else "adverts are not authenticated"
+        return f"auth_hmac has no usable key {self.active_key} (active_key): {effect}"
+
 
 def decode_key(secret: Secret) -> bytes:
     """Return the bytes of a key; b"" if its hex digits are wrong."""
@@ -161,8 +171,7 @@ def check_authentication(draft: Draft) -> None:
 
 
 def _check_hmac(draft: Draft) -> None:
-    """Build the `auth_hmac` block. As in keepalived, leave it out if it has no usable key to sign adverts
-    with."""
+    """Build the `auth_hmac` block, or leave it out if it does not apply."""
     values = draft.values
     block = values.get("hmac")
     if block is None:
@@ -179,8 +188,8 @@ def _check_hmac(draft: Draft) -> None:
         hmac = replace(hmac, mode="enforce")
         draft.report("strict-hmac", "auth_hmac has the mode enforce with strict_mode", field="strict_mode")
     if not hmac.can_sign:
-        block.report("no-active-key", NO_ACTIVE_KEY.format(hmac.active_key), field="active_key")
-    values["hmac"] = hmac if hmac.can_sign else None
+        block.report("no-active-key", hmac.missing_key, field="active_key")
+    values["hmac"] = hmac if hmac.applies else None
 
 
 def _usable_keys(hmac: HmacAuthentication, block: Draft) -> Iterator[HmacKey]:
