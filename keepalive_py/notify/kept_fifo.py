@@ -198,7 +198,7 @@ class KeptFifo:
             if disk.call(self._path, fifo.has_other_reader) or _has_running_subshell(script, self._path):
                 self._condition.clear(kind="fifo_script_ended")
                 if not is_drained:
-                    text = f"{script.command} has ended, and what it has started leaves lines unread"
+                    text = f"{script.program} has ended, and what it has started leaves lines unread"
                     remedy = "make the reader faster, or end it; the daemon then starts the script again"
                     self._report_and_retry(
                         "fifo_unread", "the reader of the notify FIFO is behind", text, remedy
@@ -207,7 +207,7 @@ class KeptFifo:
             if not self._last_reader.failure:
                 if is_drained:
                     return
-                self._report_missing_reader(f"{script.command} has ended, and lines stay unread")
+                self._report_missing_reader(f"{script.program} has ended, and lines stay unread")
         self._start_reader(script, is_vetted=is_vetted)
 
     def _start_reader(self, script: Script, *, is_vetted: bool) -> None:
@@ -223,7 +223,7 @@ class KeptFifo:
             self._last_reader = reader
             text = f"notify fifo script of {self._path} terminated"
             if reader.failure:
-                self._report_missing_reader(f"{text}: {script.command}: {reader.failure}")
+                self._report_missing_reader(f"{text}: {script.program}: {reader.failure}")
             else:
                 log.frequent_event(text)
                 self._repair_later()
@@ -238,7 +238,7 @@ class KeptFifo:
             reader = self._launch(replace(script, argv=(*script.argv, self._path)), on_exit)
             self._reader = reader
         except LaunchFailed as failure:
-            self._report_missing_reader(f"Call of script {script.command} failed: {failure}")
+            self._report_missing_reader(f"Call of script {script.program} failed: {failure}")
         else:
             # An earlier failure stays a problem until the new process has lasted for STABLE_TIME.
             for problem in self._condition.problems:

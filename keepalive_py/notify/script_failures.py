@@ -43,7 +43,7 @@ class ScriptFailures:
         if failure:
             version = version_of(program)
             self._failed[program] = script, version
-            evidence = f"{script.command}: {failure}"
+            evidence = f"{script.program}: {failure}"
             line = f"the command at {script.where.file}:{script.where.line}" if script.where else program
             remedy = with_rights_remedy(f"fix {line}, and do what it should have done")
             problem = Problem("script_failed", "the script has failed", program, evidence, remedy)

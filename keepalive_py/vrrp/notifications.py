@@ -88,7 +88,7 @@ class Notifications:
             for script, failure in queue.failures.items():
                 where = f"{'vrrp_instance' if kind == 'INSTANCE' else 'vrrp_sync_group'} {name}"
                 what = "the notify script of the present state has failed"
-                yield Problem("vrrp_notify_failed", what, where, f"{script.command}: {failure}", remedy)
+                yield Problem("vrrp_notify_failed", what, where, f"{script.program}: {failure}", remedy)
 
     def repeat_states(self, instances: Mapping[str, Mapping[str, Any]]) -> None:
         """Write the states to the FIFO after a reload. As in keepalived, master instances are left out."""

@@ -82,6 +82,7 @@ class Resource:
     - `errors` are the HTTP statuses that the handler can raise, for the OpenAPI document.
     - `instant`: the handler computes for at most two milliseconds, for any number of servers.
     - `fresh`: an operator gets no response that was computed before the request.
+    - `for_readers` makes of a shared response the one for callers who are no operators.
 
     Unless the resource is `instant`, responses to GET are shared between callers and rate-limited for readers
     (see `response_cache`). So the handler of such a resource does not see who the caller is, only to which
@@ -102,6 +103,7 @@ class Resource:
     errors: tuple[int, ...] = ()
     instant: bool = False
     fresh: bool = False
+    for_readers: Callable[[Any], Any] | None = None
 
     @property
     def is_shared(self) -> bool:

@@ -12,6 +12,7 @@ from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import bad_request, not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
+from keepalive_py.control.readers import without_arguments
 from keepalive_py.shapes import Json
 
 MAX_DIGITS: Final = 15  # of a generation's number
@@ -144,6 +145,7 @@ CONFIG: Final = (
         scope=Scope.NODE,
         query=(TRIAL_ID,),
         handler=status,
+        for_readers=without_arguments,
     ),
     Resource(
         method="GET",
@@ -174,6 +176,7 @@ CONFIG: Final = (
         scope=Scope.NODE,
         query=(CANDIDATE,),
         handler=preview,
+        for_readers=without_arguments,
         fresh=True,  # an operator gets no response that was computed before the request
     ),
     Resource(

@@ -179,7 +179,7 @@ class ScriptRun:
             self._condition.clear()
         else:
             name = self.script.name
-            command = self.script.script and self.script.script.command
+            command = self.script.script and self.script.script.program
             evidence = f"{command}: {outcome}"
             remedy = "fix the script, or this node"
             self._condition.report(

@@ -1,0 +1,67 @@
+"""A token that may only read gets no argument of a command and no query of a URL, from any resource."""
+
+import http.client
+import json
+import signal
+import socket
+
+import pytest
+from test_daemon_process import Daemon, until
+
+from keepalive_py.control.http.caller import Role
+from keepalive_py.control.resources import RESOURCES
+
+SECRET = "s3cret"
+READER, OPERATOR = "the-token-of-a-reader", "the-token-of-an-operator"
+CONFIG = """global_defs {;script_user root;startup_script "/bin/false SECRET";}
+control {;listen 127.0.0.1:API;tokens HOME/tokens;}
+vrrp_script S {;script "/bin/false SECRET";}
+virtual_server 10.0.0.1 80 {;lb_algo rr;lb_kind NAT;protocol TCP;delay_loop 0.2;retry 0;warm_up 0
+quorum_up "/bin/false a: SECRET";quorum_down "/bin/false SECRET"
+real_server 127.0.0.1 API {;notify_down "/bin/false SECRET";weight WEIGHT
+MISC_CHECK {;misc_path "/bin/false SECRET";}
+HTTP_GET {;url {;path /v1/live?key=SECRET;status_code 299;};}
+};real_server 127.0.0.2 API {;HTTP_GET {;connect_ip 127.0.0.1;alpha
+url {;path /v1/live?key=SECRET;status_code 200-499;};url {;path /?key=SECRET;status_code 200-499;};}
+};}
+"""
+
+
+@pytest.mark.slow
+def test_no_resource_shows_them(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    daemon = Daemon(tmp_path)
+    (tmp_path / "tokens").touch(0o600)
+    (tmp_path / "tokens").write_text(f"grafana read-only {READER}\nalice operator {OPERATOR}\n")
+
+    def write(number, more=""):
+        text = CONFIG.replace("SECRET", f"{SECRET}{number}").replace("WEIGHT", str(number))
+        text = text.replace("API", str(port)).replace("HOME", str(tmp_path))
+        daemon.config.write_text((text + more).replace(";", "\n"))
+
+    def get(path, token=READER):
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+        return connection.getresponse().read().decode()
+
+    write(1)
+    daemon.start()
+    try:
+        until(lambda: "script_failed" in get("/v1/status"), "a failed script")
+        write(2)
+        daemon.send(signal.SIGHUP)
+        daemon.says("Reload complete")
+        write(3, f'notfy_down "/bin/false {SECRET}"\n')
+        daemon.send(signal.SIGHUP)
+        until(lambda: any("Reload refused" in line for line in daemon.lines()), "the refusal")
+        paths = [each.path for each in RESOURCES if each.method == "GET" and each.role is Role.READER]
+        paths = [path.replace("/events", "/events?follow=false") for path in paths if "{" not in path]
+        answers = {path: get(path) for path in paths}
+        leaks = {path: text.split(SECRET)[:-1] for path, text in answers.items() if SECRET in text}
+        assert not leaks, "\n".join(f"{path} {part[-90:]}" for path in leaks for part in leaks[path])
+        assert any("weight 2 -> 3" in line for line in json.loads(answers["/v1/config/preview"])["changes"])
+        assert SECRET in get("/v1/config/preview", OPERATOR)
+        assert SECRET in get("/v1/config", OPERATOR)
+    finally:
+        assert daemon.stop() == 0
