@@ -140,6 +140,13 @@ class Cluster:
     )
     where: Span | None = field(default=None, compare=False)  # the block's first line; the parser sets it
 
+    @property
+    def open_endpoints(self) -> list[str]:
+        """The endpoints beyond loopback that this node uses without a login, as any other host could."""
+        has_login = self.user or self.certificate
+        remote = (url for url in self.endpoints if not is_loopback(url))
+        return [url for url in remote if url.startswith("http:") or not has_login]
+
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         """Check the block after its last line. `draft.refuse` drops the whole block."""

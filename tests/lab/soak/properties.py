@@ -13,6 +13,10 @@ FORGET_TIME = 5.0  # s after its end by which no node has a connection
 RENEWAL_TIME = 0.6  # s until a copy is back that IPVS has dropped with the last use of its port
 COPY_TIME = 10.0  # s for which a node that is connected to all members may say that copies are missing
 MAX_GROWTH = 1.05  # of memory, between the second and the last quarter of a run
+ETCD_ACCESS = (
+    "--endpoints https://127.0.0.1:2379"
+    " --cacert /etc/etcd/etcd.pem --cert /etc/etcd/etcd.pem --key /etc/etcd/etcd.key"
+)
 VERSIONS, MAX_VERSION_KEYS = "/keepalive_py_versions/", 100  # the history in etcd: two keys for each of 50
 
 
@@ -99,7 +103,7 @@ def resources(site):
     lines = node.namespace.output(["sh", "-c", "nft --terse list ruleset; ip -o address; ip route; tc qdisc"])
     used["kernel objects"] = len(lines.splitlines())
     used["state files"] = sum(1 for _ in node.path(STATE).rglob("*"))
-    keys = node.shell("etcdctl get --prefix / --keys-only").split()
+    keys = node.shell(f"etcdctl {ETCD_ACCESS} get --prefix / --keys-only").split()
     used["etcd keys"] = sum(VERSIONS not in key for key in keys)
     used["etcd keys of the history"] = len(keys) - used["etcd keys"]
     return used

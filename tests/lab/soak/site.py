@@ -38,7 +38,8 @@ DROP_INS = {
     "ETCD_HEARTBEAT_INTERVAL=250 ETCD_ELECTION_TIMEOUT=1500\n",
 }
 REGISTER = """[Unit]\nStartLimitIntervalSec=0\n[Service]
-ExecStart=/usr/local/bin/keepalive-ctl register shop 10.3.0.1%d:80 --cluster web --endpoint http://10.3.0.1:2379
+ExecStart=/usr/local/bin/keepalive-ctl register shop 10.3.0.1%d:80 --cluster web \
+    --endpoint https://10.3.0.1:2379 --ca /etc/etcd.pem --certificate /etc/etcd.pem --key /etc/etcd.key
 """
 # A veth passes on the hash of the sender's socket, which changes with a retransmission.
 HASH_HEADERS = "sysctl -q net.ipv4.fib_multipath_hash_fields=0x37 net.ipv4.fib_multipath_hash_policy=3"
@@ -95,6 +96,8 @@ class Site(contextlib.ExitStack):
             self._log_entries(node)
         self.client.shell("sysctl -q net.ipv4.fib_multipath_hash_seed=1 || true")  # since Linux 6.11
         for number, server in self.server.items():
+            for name in ("etcd.pem", "etcd.key"):
+                server.write(f"/etc/{name}", self.node[1].path(f"/etc/etcd/{name}").read_text(), 0o600)
             server.write(f"{UNITS}/register.service", REGISTER % number)
             self.register(number, is_member=True)
             loop, address = server.namespace.loop, ("0.0.0.0", UDP_PORT)
