@@ -36,6 +36,10 @@ them, so this package lifts the hardening of keepalive-py.service.
 %install
 cp -a %{tree}/. %{parts}/links/. %{buildroot}
 
+%pre
+[ "$1" != 1 ] || exit 0
+%include %{parts}/preinst
+
 # Only now has rpm removed the files of the previous version.
 %posttrans
 %include %{parts}/postinst
