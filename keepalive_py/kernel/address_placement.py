@@ -146,6 +146,7 @@ class AddressPlacement(Generic[P]):
         self.adoptable: Collection[NamedPlace] = ()
         self.reading = Reading()  # replaced by each `_read`, and so by `found`, `place` and `give_back`
         self.last: dict[Address, P] = {}  # `wanted` of the previous call of `place`
+        self._must_deprecate = mark.deprecated  # the addresses of an earlier process
         self._links: Mapping[str, Link] = {}  # at the most recent reading
         # The addresses that the neighbours know. The key includes the link's state and MAC address, so after
         # a change of those all its addresses are announced again.
@@ -206,6 +207,8 @@ class AddressPlacement(Generic[P]):
         """
         present = self._read()
         ours, _, ifindexes = present
+        if self._must_deprecate:
+            self._deprecate(wanted, ifindexes)
         outcome = Outcome()
         adopted = self.ownership.adopted | self.reading.adopted
         steps = self._plan(wanted, present, outcome, repair=repair)
@@ -222,6 +225,17 @@ class AddressPlacement(Generic[P]):
         self.last = dict(wanted)
         self._tell_neighbours(ours, outcome)
         return outcome
+
+    def _deprecate(self, wanted: Collection[Address], ifindexes: Mapping[str, int]) -> None:
+        """Keep our present IPv6 addresses from being chosen as a source, without removing them."""
+        changes = [
+            AddressChange(address, ifindexes[name], self.mark, replaces=True)
+            for address, names in self.reading.added.items()
+            if address.version == 6 and address in wanted
+            for name in names
+        ]
+        if changes:
+            self._must_deprecate = bool(self.kernel.change_addresses(changes))
 
     def _plan(
         self, wanted: Mapping[Address, P], present: _Addresses, outcome: Outcome, *, repair: bool

@@ -36,7 +36,7 @@ __all__ = ["BoundAddresses"]
 
 FILE: Final = "bound_addresses.json"
 # The mark that our addresses carry in the kernel, by which they are recognised as ours.
-MARK: Final = Mark(0x4E)
+MARK: Final = Mark(0x4E, deprecated=True)
 MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
 # Tells `Node` that we do not know whether the routing daemon still announces a removed address.
 UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask the routing daemon")

@@ -192,7 +192,9 @@ class MemoryNetwork(Rtnetlink):
     def _change(self, change: AddressChange) -> int:
         """Add an address, or delete it if the change has no mark. Return an errno or 0."""
         self.requests += 1
-        address, index, mark, _ = change
+        address, index, mark, _, replaces = change
+        if replaces and (address, index) in self.held:
+            return 0
         if mark is None:
             return errno.EADDRNOTAVAIL if self.held.pop((address, index), None) is None else 0
         return self.machine.add_address(AddressEntry(address, address.max_prefixlen, index, mark.proto))

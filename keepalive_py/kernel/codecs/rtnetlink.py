@@ -22,6 +22,7 @@ from keepalive_py.kernel.codecs.netlink import (
     NLM_F_CREATE,
     NLM_F_DUMP,
     NLM_F_EXCL,
+    NLM_F_REPLACE,
     NLM_F_REQUEST,
     attribute,
     attributes,
@@ -90,7 +91,7 @@ class Mark(NamedTuple):
     deprecated: bool = False
 
 
-VIRTUAL: Final = Mark(0x4C)
+VIRTUAL: Final = Mark(0x4C, deprecated=True)
 LOCAL: Final = Mark(0x4D, deprecated=True)  # a local address of a FULLNAT service
 
 
@@ -117,18 +118,19 @@ HOST_ADDRESS6: Final = AddressOptions(flags=IFA_F_NODAD)  # usable at once, with
 class AddressChange(NamedTuple):
     """The addition of an address with `mark`, or its removal if `mark` is None.
 
-    Without `options`, it is a host address (/32 or /128).
+    Without `options`, it is a host address (/32 or /128). With `replaces`, the address may exist already.
     """
 
     address: Address
     ifindex: int
     mark: Mark | None = None
     options: AddressOptions | None = None
+    replaces: bool = False
 
 
 def encode_change(change: AddressChange, *, sequence: int, flags: int = 0) -> bytes:
     """Encode RTM_NEWADDR or RTM_DELADDR. `flags` are further NLM_F_ flags."""
-    address, ifindex, mark, options = change
+    address, ifindex, mark, options, replaces = change
     if options is None:
         options = HOST_ADDRESS6 if address.version == 6 else HOST_ADDRESS
     length = address.max_prefixlen if options.length is None else options.length
@@ -138,7 +140,7 @@ def encode_change(change: AddressChange, *, sequence: int, flags: int = 0) -> by
     kind = RTM_DELADDR
     if mark is not None:
         kind = RTM_NEWADDR
-        flags = flags | NLM_F_CREATE | NLM_F_EXCL
+        flags = flags | NLM_F_CREATE | (NLM_F_REPLACE if replaces else NLM_F_EXCL)
         body += attribute(IFA_PROTO, bytes([mark.proto])) + _encode_options(options)
         if mark.deprecated and address.version == 6:
             body += attribute(IFA_CACHEINFO, _LIFETIMES.pack(0, INFINITY_LIFE_TIME, 0, 0))

@@ -60,7 +60,7 @@ def test_an_added_address(address: Any, mark: Mark) -> None:
     assert message.get_attr("IFA_LOCAL") == message.get_attr("IFA_ADDRESS") == str(address)
     assert message.get_attr("IFA_PROTO") == mark.proto
     lifetimes = message.get_attr("IFA_CACHEINFO")
-    if mark is LOCAL and address is V6:
+    if address is V6:
         assert (lifetimes["ifa_preferred"], lifetimes["ifa_valid"]) == (0, NEVER)
     else:
         assert lifetimes is None
