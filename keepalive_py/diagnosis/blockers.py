@@ -45,7 +45,7 @@ class HostFaults:
     has_ipvs: bool = False
     listeners: frozenset[Listener] = frozenset()  # the sockets for which `may_serve_clients` holds
     used_locally: frozenset[ServiceKey] = frozenset()  # services of which this node is itself a client
-    # The families without the route that `require_default_route` asks for.
+    # The families without a default route, as far as `default_routes.is_required` asks for one.
     lacking_default_route: frozenset[Family] = frozenset()
     # The families that have lost no packet since forwarding went off.
     families_without_drops: frozenset[Family] = frozenset()

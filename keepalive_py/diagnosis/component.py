@@ -47,6 +47,7 @@ from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.default_routes import (
     DefaultRoutes,
     Routes,
+    is_required,
     should_learn,
     unlearned_route_problems,
 )
@@ -392,7 +393,9 @@ class Diagnosis(Component):
         if self._translated_families:
             (drop_counts, routes), _ = await self._in_thread(self._read_forwarding)
         self._set_problems("default routes", list(unlearned_route_problems(self._config, routes)))
-        required_routes = routes if self._config.global_defs.require_default_route else {}
+        required_routes = {
+            family: route for family, route in routes.items() if is_required(self._config, family)
+        }
         lacking_default_route = self._default_routes.update(self._config, required_routes, time.monotonic())
         forwarding_off = frozenset(drop_counts)
         self._initial_drops = {
@@ -578,6 +581,7 @@ def _examine_services(
     """Return each service's key with its blocker ("" for none), and the services with cut-off servers."""
     reasons = []
     cut_off_services = []
+    managed = ManagedAddresses(config)
     with contextlib.closing(Host()) as host:
         own_addresses = host.own_addresses if faults.forwarding_off else set()
     for service in services_of(config, config.virtual_servers, marks):
@@ -587,7 +591,11 @@ def _examine_services(
         if cut_off:
             clients_fail = blockers.clients_certainly_fail(service, faults, cut_off)
             cut_off_services.append(_CutOffService(service, clients_fail))
-        reasons.append((service.key, blockers.blocker(service, faults, cut_off)))
+        # `learn_default_route` alone requires the route only for what BGP announces.
+        is_announced = service.address is None or managed.is_announced_by_bgp(service.address)
+        needs_route = is_announced or config.global_defs.require_default_route
+        own_faults = faults if needs_route else replace(faults, lacking_default_route=frozenset())
+        reasons.append((service.key, blockers.blocker(service, own_faults, cut_off)))
     return reasons, cut_off_services
 
 

@@ -76,6 +76,17 @@ def should_learn(config: Config, family: Family) -> bool:
     return not block.peers or any(peer.address.version == _version(family) for peer in block.peers)
 
 
+def is_required(config: Config, family: Family) -> bool:
+    """Return whether some addresses of a family are given up while it has no default route."""
+    if config.global_defs.require_default_route:
+        return True
+    block = _announcer_of(config)
+    if block is None or block.announces_without_default_route or not should_learn(config, family):
+        return False
+    versions = {prefix.version for prefix in block.prefixes} | {vip.address.version for vip in block.vips}
+    return _version(family) in versions
+
+
 def missing_route_remedy(config: Config, family: Family) -> str:
     """Return how the node gets a default route. A static one would hide the route that it should learn."""
     if should_learn(config, family):

@@ -480,7 +480,14 @@ class BgpAnnouncer:
         Flag(),
         default=False,
         doc="In the configurations that `keepalive-ctl` renders, the switches send their default route, and "
-        "the node uses it.",
+        "the node uses it. While the node lacks that route, it withdraws the addresses of NAT and FULLNAT.",
+    )
+    announces_without_default_route: bool = keyword(
+        "announce_without_default_route",
+        Flag(),
+        default=False,
+        doc="Keep announcing while the route of `learn_default_route` is missing, because other routes lead "
+        "to the clients.",
     )
     bfd_interval: float = keyword(
         "bfd_interval",

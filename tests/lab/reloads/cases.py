@@ -905,6 +905,7 @@ shared(2, {
     "hold_time": V(12, 15, unseen=RENDERED),
     "drain_prepend": V(1, 3, unseen=RENDERED),
     "learn_default_route": V(unseen=RENDERED),
+    "announce_without_default_route": V(unseen="it only acts when the route is lost"),
     "bfd_interval": V(100, 200, unseen=RENDERED),
     "bfd_multiplier": V(4, 5, unseen=RENDERED),
     "origin": V("igp", "incomplete", unseen=RENDERED),

@@ -1,0 +1,31 @@
+"""A node that learns its default route, and loses it."""
+
+import contextlib
+
+import pytest
+from lab.chain import VIP, VIP2, Chain, service
+
+from keepalive_py.lab.waiting import eventually
+
+
+@pytest.mark.parametrize("way_out", ["", "announce_without_default_route"])
+def test_it_withdraws_what_it_announces(tmp_path, way_out):
+    lines = f"prefix {VIP[4]}/32\nlearn_default_route\n{way_out}\nhold_down 0\nstate_directory {tmp_path}"
+    with contextlib.closing(Chain(tmp_path, "nftables")) as chain:
+
+        def is_announced():
+            return "kavip" in chain.node.output(["ip", "-o", "address", "show", "to", VIP[4]])
+
+        chain.node.output(["ip", "address", "del", f"{VIP[4]}/32", "dev", "lo"])
+        for name in ("kavip", "kadrain", "kahold"):
+            chain.node.output(["ip", "link", "add", name, "up", "type", "bridge"])
+        route = chain.node.output(["ip", "route", "show", "default"]).split()
+        chain.node.output(["ip", "route", "del", "default"])
+        other = service(head=f"{VIP2[4]} 80", method="NAT")
+        chain.run(service(method="NAT"), other, f"bgp_announcer {{\n{lines}\n}}\n")
+        if not way_out:
+            eventually(lambda: "no_route_to_client" in chain.problems(), within=20, what=chain.daemon.tail)
+            assert not is_announced()
+            chain.node.output(["ip", "route", "add", *route])
+        eventually(is_announced, within=30, what=chain.daemon.tail)
+        assert "no_route_to_client" not in chain.problems()
