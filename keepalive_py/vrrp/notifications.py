@@ -91,13 +91,20 @@ class Notifications:
                 yield Problem("vrrp_notify_failed", what, where, f"{script.program}: {failure}", remedy)
 
     def repeat_states(self, instances: Mapping[str, Mapping[str, Any]]) -> None:
-        """Write the states to the FIFO after a reload. As in keepalived, master instances are left out."""
+        """Write the states to the FIFO after a reload.
+
+        keepalived leaves master instances out. But a reload may have replaced the FIFO's script, and the new
+        one knows no state.
+        """
+        defs = self.config.global_defs
+        has_script = any(fifo and fifo.script for fifo in (defs.notify_fifo, defs.vrrp_notify_fifo))
+        repeated = ("MASTER", "BACKUP", "FAULT") if has_script else ("BACKUP", "FAULT")
         for name, group in self.config.vrrp_groups.items():
             states = {instances[member]["state"] for member in group.members if member in instances}
             if states in ({"MASTER"}, {"BACKUP"}, {"FAULT"}):  # otherwise a change is about to be reported
                 self._write_fifo("GROUP", name, states.pop(), 0)
         for name, status in instances.items():
-            if status["state"] in ("BACKUP", "FAULT") and name in self.config.vrrp_instances:
+            if status["state"] in repeated and name in self.config.vrrp_instances:
                 self._write_fifo("INSTANCE", name, status["state"], status.get("effective_priority", 0))
 
     def on_state(self, change: messages.StateChanged) -> None:

@@ -218,6 +218,10 @@ def test_the_same_scripts_and_files_come_and_go():
     # FIFO's script first, so that the last lines reach it only by chance.
     theirs["reload", "scripts"] = sorted(set(theirs["reload", "scripts"]) - {"start tracker", "start check"})
     assert set(theirs.pop(("stop", "lines"))) <= set(ours["stop", "lines"])
+    # Only we tell the new script of the FIFO which instances are master.
+    masters = [line for line in ours["reload", "lines"] if line.startswith("INSTANCE") and " MASTER " in line]
+    assert [line.split()[1] for line in masters] == ['"A"', '"D"']
+    theirs["reload", "lines"] = sorted({*theirs["reload", "lines"], *masters})
 
     assert ours["reload", "scripts"] == ["start fifo", "terminated fifo"]
     assert {key: (ours[key], theirs[key]) for key in theirs if ours[key] != theirs[key]} == {}

@@ -1,0 +1,24 @@
+"""The states that a notify FIFO's script gets after a reload."""
+
+import contextlib
+
+from lab.chain import Chain
+
+from keepalive_py.lab.waiting import eventually
+
+CONFIG = """global_defs {;script_user root;fifo_write_vrrp_states_on_reload
+vrrp_notify_fifo HOME/fifo;vrrp_notify_fifo_script "HOME/reader HOME/NAME";}
+vrrp_instance V {;interface up;virtual_router_id 7;version 3;advert_int 0.1;virtual_ipaddress {;10.2.0.77;};}
+""".replace(";", "\n")
+
+
+def test_a_script_that_was_replaced_learns_that_the_node_is_master(tmp_path):
+    (tmp_path / "reader").touch(0o700)
+    (tmp_path / "reader").write_text('#!/bin/sh\nexec cat "$2" >>"$1"\n')
+    with contextlib.closing(Chain(tmp_path, "nftables")) as chain:
+        for lines in (tmp_path / "first", tmp_path / "second"):
+            lines.touch()
+            chain.run(CONFIG.replace("HOME", str(tmp_path)).replace("NAME", lines.name))
+            eventually(
+                lambda lines=lines: '"V" MASTER' in lines.read_text(), within=20, what=chain.daemon.tail
+            )
