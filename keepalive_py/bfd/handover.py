@@ -15,7 +15,7 @@ from keepalive_py.health.verdict import Failed, Passed, Verdict
 from keepalive_py.net import parse_address
 
 PLAIN_FIELDS: Final = (
-    "name", "min_rx", "min_tx", "idle_tx", "multiplier", "passive", "ttl", "max_hops", "multihop", "weight",
+    "name", "min_rx", "min_tx", "idle_tx", "multiplier", "passive", "max_hops", "multihop", "weight",
     "reverse",
 )  # fmt: skip
 
@@ -24,6 +24,8 @@ def export_instance(instance: BfdInstance) -> dict[str, Any]:
     """Return an instance as JSON values. They include the passwords, so never write them to a file."""
     return {
         **{name: getattr(instance, name) for name in PLAIN_FIELDS},
+        "ttl": instance.sent_ttl,
+        "has_ttl": instance.ttl is not None,
         "neighbor": str(instance.neighbor),
         "source": None if instance.source is None else str(instance.source),
         "authentication": instance.authentication,
@@ -34,6 +36,7 @@ def export_instance(instance: BfdInstance) -> dict[str, Any]:
 def parse_instance(saved: Mapping[str, Any]) -> BfdInstance:
     return BfdInstance(
         **{name: saved[name] for name in PLAIN_FIELDS},
+        ttl=saved["ttl"] if saved.get("has_ttl", True) else None,  # 0.10.0 always has one
         neighbor=parse_address(saved["neighbor"]),
         source=parse_address(saved["source"]) if saved["source"] else None,
         authentication=Authentication(saved["authentication"]) if saved["authentication"] else None,

@@ -132,7 +132,7 @@ def sender(instance: BfdInstance) -> socket.socket:
     family = family_of(instance.neighbor)
     sock = _udp(family)
     try:
-        sock.setsockopt(*SET_TTL[family], instance.ttl)
+        sock.setsockopt(*SET_TTL[family], instance.sent_ttl)
         sock.setsockopt(*SET_CLASS[family], INTERNETWORK_CONTROL)
         _bind_free_port(sock, instance.source, family)
     except OSError:

@@ -176,7 +176,7 @@ class Speaker:
         elif runner.instance != instance:
             runner.instance = instance
             if runner.socket is not None:
-                runner.socket.setsockopt(*SET_TTL[runner.local.family], instance.ttl)
+                runner.socket.setsockopt(*SET_TTL[runner.local.family], instance.sent_ttl)
             runner.authenticator.configure(instance)
             runner.session.adopt(instance, now)
             self._after_change(runner)

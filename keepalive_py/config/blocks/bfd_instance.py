@@ -213,7 +213,14 @@ class BfdInstance:
     passive: bool = keyword(
         "passive", Flag(), default=False, doc="Send nothing until the neighbor's first packet."
     )
-    ttl: int = keyword("ttl", Integer(1, 255), default=255, aliases=("hoplimit",), doc="TTL of sent packets.")
+    ttl: int | None = keyword(
+        "ttl",
+        Integer(1, 255),
+        default=None,
+        aliases=("hoplimit",),
+        doc="TTL of sent packets, from which `max_hops` counts. By default it is 255, but for IPv6 "
+        "`max_hops` then counts from 64, which keepalived sends.",
+    )
     max_hops: int = keyword(
         "max_hops",
         Integer(-1, 255),
@@ -250,6 +257,15 @@ class BfdInstance:
         """Yield the lines of EXTRA_KEYWORDS, when the configuration is written as text."""
         if (self.weight, self.reverse) != (0, False):
             yield "weight", (self.weight, self.reverse)
+
+    @property
+    def sent_ttl(self) -> int:
+        return self.ttl or 255
+
+    @property
+    def neighbor_ttl(self) -> int:
+        """The lowest TTL with which the neighbor is expected to send."""
+        return self.ttl or (64 if self.neighbor.version == 6 else 255)
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
