@@ -105,6 +105,7 @@ def decide(service: ServiceState) -> Decision:
             is_finishing = server.finishing_since is not None
             # Persistent clients must also follow a failover (`has_backups`: BACKUP or BOTH), and the return.
             ends_persistence |= tier.has_backups or server.rs.is_backup or is_finishing
+            diverts |= state in (State.DOWN, State.SUPPRESSED) and vs.scheduler in ("sh", "mh")
             if vs.observe_clients and state in (State.EJECTED, State.DOWN):
                 ejects = True
             else:

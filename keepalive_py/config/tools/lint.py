@@ -202,13 +202,11 @@ def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
         return
     inhibits = any(rs.inhibit_on_failure for rs in checked)
     flags = vs.scheduler_flags
-    # For these two schedulers, SCHED1 is the flag `sh-fallback` or `mh-fallback`.
-    lacks_fallback = vs.scheduler in ("sh", "mh") and SchedulerFlag.SCHED1 not in flags
     if vs.is_udp_only(config.members_of(vs)) and SchedulerFlag.ONE_PACKET not in flags:
         summary = "flows of UDP stay with a server that has failed"
     elif inhibits and vs.persistence_timeout:
         summary = "with inhibit_on_failure, persistent clients return to a server that has failed"
-    elif inhibits and (lacks_fallback or vs.scheduler == "dh"):
+    elif inhibits and vs.scheduler == "dh":
         summary = f"with inhibit_on_failure, {vs.scheduler} refuses the clients of a server that has failed"
     else:
         return

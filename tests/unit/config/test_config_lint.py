@@ -46,7 +46,7 @@ def test_a_sound_configuration_has_no_warnings():
         ("udp-checked-by-tcp", {"protocol": "UDP"}),
         ("clients-stay", {"protocol": "UDP", "server": "DNS_CHECK { }"}),
         ("clients-stay", {"more": "inhibit_on_failure\n persistence_timeout 60"}),
-        ("clients-stay", {"more": "inhibit_on_failure\n lb_algo mh"}),
+        ("clients-stay", {"more": "inhibit_on_failure\n lb_algo dh"}),
         ("udp-timeout-short", {"server": "UDP_CHECK { connect_timeout 2 }"}),
         ("fullnat-without-addresses", {"kind": "FNAT"}),
         (

@@ -108,8 +108,10 @@ async def test_a_hash_changes_only_during_the_override(start, scheduler, during)
     await give(rig, "weight", A, weight=0)
     assert await settings() == during
     await rig.runtime.backend.delete_override({**REQUEST, "server": A}, "a")
-    await rig.fails(A)
+    await rig.balancer.writer.wait_synced()
     assert await settings() == (scheduler, 0)
+    await rig.fails(A)
+    assert await settings() == ((scheduler, 0) if scheduler == "dh" else during)
 
 
 async def test_a_switch_that_cannot_be_set_is_a_problem_and_no_complete_drain(start, monkeypatch):
