@@ -159,7 +159,7 @@ def evaluate(line: str, weight: int) -> Verdict | None:
         return None
     if share is None or share == 100:
         return Passed(line.strip())  # the server gets its configured weight
-    return Passed(line.strip(), weight=_scale(weight, share))
+    return Passed(line.strip(), weight=_scale(weight, share), percent=share)
 
 
 def _scale(weight: int, share: int) -> int:

@@ -192,6 +192,7 @@ class CheckerState:
         "failures",
         "history",
         "last",
+        "percent",
         "replaces_failing",
         "saved_name",
         "state",
@@ -207,6 +208,7 @@ class CheckerState:
         self.successes = 0
         self.silent_runs = 0  # consecutive runs in which the host has not answered at all
         self.requested_weight: int | None = None
+        self.percent: int | None = None  # of an agent, for `scale`
         self.last: Verdict | None = None
         # Set by `replace_failing`, and never cleared: `probing.subscriptions` reads it to time the first run.
         self.replaces_failing = False

@@ -35,6 +35,7 @@ import enum
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.real_server import Departure
+from keepalive_py.health import scale
 from keepalive_py.health.override import Action
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState, Tier
 
@@ -66,6 +67,7 @@ class Decision(NamedTuple):
     - `weights`: one for each real server, in the order of the configuration.
     - `diverts`: a hashing scheduler must send the clients of a server with weight 0 elsewhere. By default,
       IPVS refuses them.
+    - `scaled_weights`: the weights for the table, if `scale` has multiplied them by a `factor` above 1.
 
     IPVS also keeps sending persistent clients to a server with weight 0, unless `expire_quiescent_template`
     is set. That sysctl applies to all services, so `flow_expiry` sets it by the flags of all persistent ones:
@@ -83,6 +85,8 @@ class Decision(NamedTuple):
     ends_persistence: bool = False
     ejects: bool = False
     keeps_persistence: bool = False
+    factor: int = 1
+    scaled_weights: list[int | None] | None = None
 
 
 def decide(service: ServiceState) -> Decision:
@@ -111,7 +115,11 @@ def decide(service: ServiceState) -> Decision:
             else:
                 keeps_persistence = True
     diverts |= ends_persistence or ejects
-    return Decision(weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence)
+    factor = scale.factor_of(service)
+    scaled = scale.scaled(service, weights, factor) if factor > 1 else None
+    return Decision(
+        weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence, factor, scaled
+    )
 
 
 def tier_of(service: ServiceState) -> Tier:

@@ -85,6 +85,7 @@ class Passed(_Detailed):
     weight: int | None = None
     partial: bool = False
     part: str = ""
+    percent: int | None = field(default=None, compare=False)  # of an agent; `weight` is rounded from it
 
 
 @dataclass(frozen=True, slots=True)

@@ -283,12 +283,14 @@ def _slow_start_without_steps(_: Config, vs: VirtualServer) -> Iterator[Diagnost
             f"slow_start has no effect with lb_algo {vs.scheduler}, which does not look at weights",
             vs.where,
         )
-    elif any(0 < rs.weight < MAX_STEPS for rs in vs.real_servers):
+    elif vs.scheduler not in ("wrr", "wlc", "mh") and any(
+        0 < rs.weight < MAX_STEPS for rs in vs.real_servers
+    ):
         yield _warning(
             "slow-start-in-few-steps",
             f"slow_start has {MAX_STEPS} steps, and a weight below {MAX_STEPS} has fewer (1: none)",
             vs.where,
-            "weights are relative: multiply all of this virtual server by 100",
+            "use wrr, wlc or mh, whose weights the daemon multiplies",
         )
 
 

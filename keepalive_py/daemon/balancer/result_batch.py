@@ -25,12 +25,14 @@ class ResultBatch:
         self.failing: set[ServiceState] = set()
         self.confirmed: set[ServiceState] = set()
 
-    def add(self, service: ServiceState, events: Sequence[Event]) -> None:
+    def add(self, service: ServiceState, events: Sequence[Event], *, is_pool_changed: bool = False) -> None:
         """Add the events of one result. The caller passes a result without events only if the check has
-        failed.
+        failed, or with `is_pool_changed`.
         """
         self.events += events
-        if not events:
+        if is_pool_changed:
+            self.changed[service] = None
+        elif not events:
             self.failing.add(service)
         for event in events:
             if type(event) is CheckPassed and not event.recovered:

@@ -64,7 +64,7 @@ def test_a_sound_configuration_has_no_warnings():
         ("checks-without-effect", {"more": "depool_threshold 50%"}),
         ("idle-sorry-server", {"more": "depool_threshold 50%\n sorry_server 192.0.2.9 80"}),
         ("slow-start-unweighed", {"more": "slow_start 10"}),
-        ("slow-start-in-few-steps", {"more": "lb_algo wrr\n slow_start 10"}),
+        ("slow-start-in-few-steps", {"more": "lb_algo sed\n slow_start 10"}),
         ("damping-too-short", {"more": "damping_half_life 15"}),
         ("sorry-is-real", {"more": "sorry_server 192.0.2.2 80"}),
         ("same-service-twice", {"after": SERVICE.format(protocol="TCP", kind="NAT", more="", server=SOUND)}),

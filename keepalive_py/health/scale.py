@@ -1,0 +1,56 @@
+"""Multiply the weights of a service in the table, so that a part of a small weight has an effect. Pure.
+
+A slow start or an agent cannot reduce a weight of 1, because the table has whole numbers. Only the table gets
+the multiplied weights: the quorum, the log and the displays keep the configured scale.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from keepalive_py.config.blocks.real_server import Departure
+from keepalive_py.health.service_state import FULL, ServerState, ServiceState
+
+# These use only the ratios of the weights. `sh` gives a server as many of its 256 buckets as it has weight.
+SCALED_SCHEDULERS: Final = ("wrr", "wlc", "mh")
+FINE_ENOUGH: Final = 10  # from this weight on, each step of a slow start has an effect
+MAX_SCALED: Final = 32767  # the largest weight that every dataplane takes
+
+
+def factor_of(service: ServiceState) -> int:
+    """Return the factor of the service's weights; 1 if they need none."""
+    vs = service.vs
+    if vs.scheduler not in SCALED_SCHEDULERS:
+        return 1
+    if not vs.slow_start and not any(checker.config.KIND == "AGENT_CHECK" for checker in service.checkers()):
+        return 1
+    servers = [server for server in service.servers if not _is_from_table(server)]
+    if not any(0 < server.rs.weight < FINE_ENOUGH for server in servers):
+        return 1
+    largest = max(max(server.rs.weight, server.permitted_weight) for server in servers)
+    return max(1, min(FULL, MAX_SCALED // largest))
+
+
+def scaled(service: ServiceState, weights: Sequence[int | None], factor: int) -> list[int | None]:
+    """Return the weights for the table. `weights` are those of the servers in the configured scale."""
+    pairs = zip(service.servers, weights, strict=True)
+    return [weight and _scaled(server, weight, factor) for server, weight in pairs]
+
+
+def _scaled(server: ServerState, weight: int, factor: int) -> int:
+    if _is_from_table(server):
+        return weight
+    if server.override is not None:
+        return weight * factor
+    # Compute the weight again, without the rounding of the agents' percentages and of the slow start.
+    exact = server.weight * factor
+    for checker in server.checkers:
+        if checker.percent is not None and checker.requested_weight is not None:
+            exact += server.rs.weight * factor * checker.percent // FULL - checker.requested_weight * factor
+    return max(1, min(exact, MAX_SCALED) * server.share // FULL)
+
+
+def _is_from_table(server: ServerState) -> bool:
+    """Return whether the server was taken over from the kernel's table, where its weight was multiplied."""
+    return server.rs.departure is Departure.STANDING_IN

@@ -1,0 +1,48 @@
+"""The clients of a server that joins a pool, or that has only a part of its weight."""
+
+import asyncio
+from collections import Counter
+
+from lab.chain import SERVERS, VIP, ask, service
+
+from keepalive_py.lab.waiting import eventually
+
+FIRST, SECOND = list(SERVERS)[:2]
+PAIR = {FIRST: 1, SECOND: 1}
+
+
+def clients(chain, count):
+    answers = Counter()
+    for _ in range(count):
+        with chain.connect(VIP[4]) as connection:
+            answers[ask(connection)[0]] += 1
+    return answers
+
+
+def test_a_slow_start_works_at_the_default_weight(chain):
+    check = "TCP_CHECK {\nwarmup 0\nretry 0\n}"
+    chain.stop_server(SECOND)
+    chain.run(service(4, 80, "slow_start 3600", "delay_loop 0.2", weights=PAIR, method="NAT", each=check))
+    eventually(lambda: "Removing service" in chain.daemon.tail(), within=20, what=chain.daemon.tail)
+    chain.start_server(SECOND)
+    eventually(lambda: clients(chain, 11)[SECOND], within=20, what=chain.daemon.tail)
+    assert clients(chain, 110) == {FIRST: 100, SECOND: 10}
+
+
+def test_an_agent_works_at_the_default_weight(chain):
+    percent = {SERVERS[FIRST][4]: 100, SERVERS[SECOND][4]: 100}
+
+    def answer(_, writer):
+        writer.write(b"%d%%\n" % percent[writer.get_extra_info("sockname")[0]])
+        writer.close()
+
+    chain.server.run(asyncio.start_server(answer, list(percent), 7777))
+    check = "AGENT_CHECK {\nwarmup 0\nconnect_port 7777\n}"
+    chain.run(service(4, 80, "delay_loop 0.2", "quorum 2", weights=PAIR, method="NAT", each=check))
+    for share in (10, 50):
+        percent[SERVERS[SECOND][4]] = share
+        wanted = {FIRST: 10, SECOND: share // 10}
+        eventually(
+            lambda wanted=wanted: clients(chain, sum(wanted.values())) == wanted, within=20, what="shares"
+        )
+    assert "Lost quorum" not in chain.daemon.tail()
