@@ -11,7 +11,8 @@ The decision has four stages:
 3. The tier, which is the group of servers that gets new connections. In order of preference: the primaries,
    the backups, the failed primaries that were kept, and the sorry server.
 4. The weight. An override's weight takes precedence. Otherwise it is the configured weight as changed by
-   dynamic checks, reduced during a slow start.
+   dynamic checks, reduced during a slow start. A server that a reload has added gets its weight only
+   when it has been checked, unless no other server serves.
 
 A weight of 0 leaves a server in the kernel's table with its connections; a weight of None removes it. For
 example, for a TCP server with `weight 5`:
@@ -55,7 +56,7 @@ class State(enum.Enum):
     SUPPRESSED = "suppressed"  # by flap damping
     EJECTED = "ejected"  # the connections of its clients fail
     STANDBY = "standby"  # up, while the other real servers serve: the primaries or the backups
-    WAITING = "waiting"  # up, while the sorry server serves or DNS has not replied after a start
+    WAITING = "waiting"  # up, while the sorry server serves, or until DNS or its check has replied
 
 
 StateAndWeight = tuple[State, int | None]  # the weight is None for a server that is not in the table
@@ -148,11 +149,20 @@ def tier_of(service: ServiceState) -> Tier:
 def state_and_weight(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
+    if weight and server.awaited and _has_proven_peer(service, server):
+        return State.WAITING, None
     # `removes_idle` marks a persistent service on DPVS, which would drop the new connections of a server's
     # clients while that server has weight 0.
     if weight == 0 and service.removes_idle:
         return state, None
     return state, weight
+
+
+def _has_proven_peer(service: ServiceState, server: ServerState) -> bool:
+    """Return whether another server of its tier is usable, and awaits no check."""
+    is_backup = server.rs.is_backup
+    usable = service.backups if is_backup else service.primaries + service.kept
+    return usable > service.awaiting[is_backup]
 
 
 def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:

@@ -78,6 +78,8 @@ class ServerState:
     - `is_grace_over`: the override is old enough to end UDP flows, if it is a drain.
     - `ejection`: set while the server is out because its clients fail.
 
+    - `awaited`: the checks without whose next result the server gets no clients while others serve.
+
     For members of dynamic pools:
 
     - `finishing_since`: when the server failed. It stays in the table with weight 0 until the pool finds that
@@ -86,10 +88,12 @@ class ServerState:
     - `starts_full_until`: the server skips its slow start if it comes up before this time.
 
     While the server belongs to a service, only the methods may assign `failed`, `weight`,
-    `kept_despite_failure`, `suppressed`, `override` and `ejection`: they update the counts in `ServiceState`.
+    `kept_despite_failure`, `suppressed`, `override`, `ejection` and `awaited`: they update the counts in
+    `ServiceState`.
     """
 
     __slots__ = (
+        "awaited",
         "checkers",
         "ejection",
         "failed",
@@ -114,6 +118,7 @@ class ServerState:
         self.service: ServiceState | None = service
         self.rs = rs
         self.checkers: tuple[CheckerState, ...] = ()
+        self.awaited: tuple[CheckerState, ...] = ()
         self.failed = 0
         self.weight = rs.weight
         self.since = now
@@ -169,6 +174,8 @@ class ServerState:
         if self.rs.is_leaving:
             return
         usable = sign * self.is_usable
+        if self.awaited:
+            service.awaiting[self.rs.is_backup] += usable
         if self.rs.is_backup:
             service.backups += usable
             return
@@ -182,6 +189,11 @@ class ServerState:
         self.count(-1)
         self.override = override
         self.is_grace_over = is_grace_over
+        self.count(1)
+
+    def set_awaited(self, checkers: Iterable[CheckerState]) -> None:
+        self.count(-1)
+        self.awaited = tuple(checkers)
         self.count(1)
 
     def set_ejection(self, ejection: Ejection | None) -> None:
@@ -212,6 +224,7 @@ class ServerState:
     def put(self, checkers: Iterable[CheckerState]) -> None:
         """Replace the checks. `ServiceState.put` must follow: it sums up the weights."""
         self.checkers = tuple(checkers)
+        self.awaited = tuple(checker for checker in self.awaited if checker in self.checkers)
         for checker in self.checkers:
             checker.server = self
         self.failed = sum(not checker.up for checker in self.checkers) + self.rs.unproven
@@ -254,12 +267,13 @@ class ServiceState:
     - `primaries`, `kept`, `backups`: the usable servers that are healthy primaries, kept primaries and
       backups.
     - `ejected`: the serving servers that are ejected.
+    - `awaiting`: how many of the usable primaries, and of the usable backups, await the result of a check.
     """
 
     __slots__ = (
         "alive_weight", "backups", "closed", "kept", "members", "primaries", "quorum_up", "reported_tier",
         "servers", "since", "size", "sorry_twin", "suspended", "vs", "ejected", "was_in_use", "removes_idle",
-        "had_servers",
+        "had_servers", "awaiting",
     )  # fmt: skip
 
     def __init__(self, vs: VirtualServer, members: tuple[GroupMember, ...], now: float) -> None:
@@ -267,6 +281,7 @@ class ServiceState:
         self.members = members
         self.servers: tuple[ServerState, ...] = ()
         self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
+        self.awaiting = [0, 0]
         self.sorry_twin: ServerState | None = None
         self.reported_tier = Tier.PRIMARY
         self.closed = self.was_in_use = False
@@ -294,6 +309,7 @@ class ServiceState:
         self.servers = tuple(servers)
         self.had_servers |= bool(self.servers)
         self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
+        self.awaiting = [0, 0]
         self.sorry_twin = None
         sorry = self.vs.sorry_server
         for server in self.servers:

@@ -143,6 +143,12 @@ class Probes:
             return phase(identity, min(config.warmup, JOIN_WARMUP))
         return START_DELAY + phase(identity, config.warmup)
 
+    def check_now(self, server: ServerState) -> None:
+        """Run the checks of a server at once, because it is about to get clients."""
+        for checker in server.checkers:
+            if subscription := self.subscriptions.get(checker):
+                self.engine.run_now(subscription)
+
     def next_run(self, checker: CheckerState) -> float | None:
         """Return when the check is due on the engine's clock, None if it is not probed."""
         subscription = self.subscriptions.get(checker)

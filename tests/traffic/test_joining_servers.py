@@ -46,3 +46,31 @@ def test_an_agent_works_at_the_default_weight(chain):
             lambda wanted=wanted: clients(chain, sum(wanted.values())) == wanted, within=20, what="shares"
         )
     assert "Lost quorum" not in chain.daemon.tail()
+
+
+def rarely_checked(weights):
+    check = "TCP_CHECK {\nretry 1\ndelay_before_retry 3600\n}"
+    return service(4, 80, "delay_loop 3600", weights=weights, method="NAT", each=check)
+
+
+def test_a_server_that_a_reload_adds_gets_clients_only_if_it_works(chain):
+    chain.run(rarely_checked({FIRST: 1}))
+    chain.stop_server(SECOND)
+    chain.run(rarely_checked(PAIR))
+    assert clients(chain, 10) == {FIRST: 10}
+    chain.run(rarely_checked({FIRST: 1}))
+    chain.start_server(SECOND)
+    chain.run(rarely_checked(PAIR))
+    eventually(lambda: clients(chain, 2)[SECOND], within=20, what=chain.daemon.tail)
+
+
+def test_a_server_that_has_died_during_its_drain_is_checked_at_once(chain):
+    check = "TCP_CHECK {\nretry 0\nwarmup 0\n}"
+    chain.run(service(4, 80, "delay_loop 3600", weights=PAIR, method="NAT", each=check))
+    eventually(
+        lambda: "\n".join(chain.daemon.lines()).count("success") >= 2, within=20, what=chain.daemon.tail
+    )
+    chain.ctl("drain", SERVERS[SECOND][4])
+    chain.stop_server(SECOND)
+    chain.ctl("undrain", SERVERS[SECOND][4])
+    eventually(lambda: "Removing service" in chain.daemon.tail(), within=20, what=chain.daemon.tail)

@@ -80,7 +80,7 @@ def test_a_service_whose_servers_operators_took_is_not_well() -> None:
         ({"effective_weight": 0, "configured_weight": 0}, ""),
         ({"suppressed": True, "penalty": 3.24}, "flapping: penalty 3.2"),
         ({"override": DRAIN}, "by root: new kernel"),
-        ({"state": "waiting"}, "the sorry server is in use"),
+        ({"state": "waiting"}, "the sorry server is in use, or the result of a check is awaited"),
         ({"slow_start_percent": 40}, "slow start, 40 %"),
     ],
 )

@@ -20,6 +20,7 @@ async def start(
     monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
 ) -> AsyncIterator[Start]:
     monkeypatch.setattr(subscriptions, "START_DELAY", 1e6)
+    monkeypatch.setattr(subscriptions.Probes, "check_now", lambda *_: None)
     rigs: list[Rig] = []
 
     async def started(

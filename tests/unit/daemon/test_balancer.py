@@ -288,6 +288,8 @@ async def test_a_reload_of_the_same_changes_nothing(start: Start) -> None:
 async def test_a_reload_takes_out_and_puts_in(start: Start) -> None:
     rig = await start(virtual_server(A, B) + virtual_server(A, address="10.0.0.2"))
     await rig.reload(config_of(virtual_server(B, C)))
+    assert await rig.table() == {SERVICE: {f"{B}:80": 1}}
+    await rig.passes(C)
     assert await rig.table() == {SERVICE: {f"{B}:80": 1, f"{C}:80": 1}}
     assert f"service [{A}]:tcp:80 no longer exist" in rig.lines
     assert "Removing Virtual Server [10.0.0.2]:tcp:80" in rig.lines

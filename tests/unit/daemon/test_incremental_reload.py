@@ -71,6 +71,7 @@ async def test_random_edits_end_with_the_table_of_a_start(start: Start) -> None:
         defaults = dice.choice(["", "", "global_defs {\n smtp_alert on\n}\n"])
         text = defaults + "".join(texts[name] for name in names)
         await reload(rig, text)
+        await rig.passes(*(server for server in SERVERS if rig.checkers(f"[{server}]:tcp:80")))
         fresh = await start(text)
         assert await rig.dataplane.read() == await fresh.dataplane.read()
         assert [each.vs for each in rig.balancer.services] == [each.vs for each in fresh.balancer.services]

@@ -29,6 +29,7 @@ import structlog
 structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(50))
 assert subscriptions.START_DELAY
 subscriptions.START_DELAY = 1e6
+subscriptions.Probes.check_now = lambda *_: None
 options = Options(config_file=sys.argv[1])
 
 async def main():

@@ -23,7 +23,7 @@ STATES = {"up": ("green", "up"), "standby": ("green", "standby"), "suppressed": 
 STATES |= {state: ("red", state) for state in ("down", "kept", "ejected", "closed")}
 # Why a server in one of these states gets no new connections.
 REASONS = {
-    "waiting": "the sorry server is in use",
+    "waiting": "the sorry server is in use, or the result of a check is awaited",
     "closed": "its service is closed, because denied clients cannot be kept out",
     "leaving": "it has left its source, and its connections go on",
 }
