@@ -7,6 +7,8 @@ from typing import ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
+from keepalive_py.config.vrrp_trackers import tracked_name
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer, log_events
 from keepalive_py.health import suspension
 from keepalive_py.health.messages import event_messages
@@ -19,6 +21,12 @@ from keepalive_py.system.conditions import Condition
 __all__ = ["HaSuspend"]
 
 
+def _tracked_but_suspended(config: Config) -> set[str]:
+    blocks = (*config.vrrp_instances.values(), *config.vrrp_groups.values())
+    tracked = {entry.name for block in blocks for entry in block.track_service}
+    return tracked & {tracked_name(vs) for vs in config.virtual_servers if vs.ha_suspend}
+
+
 class HaSuspend(Component):
     """Follows the addresses of this host while a virtual server has `ha_suspend`."""
 
@@ -29,6 +37,15 @@ class HaSuspend(Component):
         self._balancer = balancer
         self._watch: AddressWatch | None = None
         self._condition = Condition()
+
+    async def review_reload(self, config: Config) -> list[Reason]:
+        added = _tracked_but_suspended(config) - _tracked_but_suspended(self._balancer.running.config)
+        texts = (
+            f"{name} has `ha_suspend` and is in a `track_service`, but a backup without checks cannot know"
+            " its quorum: remove one of them"
+            for name in sorted(added)
+        )
+        return reasons_of(ReasonKind.BEHAVES_DIFFERENTLY, *texts)
 
     async def prepare(self, config: Config) -> None:
         """Read the host's addresses before the services of `config` are created, because the addresses decide
