@@ -75,6 +75,7 @@ nav:
       - Syntax: syntax.md
       - Keywords: reference.md
       - Commands: commands.md
+      - Reloads in detail: reloads.md
       - API and other tables: reference-api.md
       - Library: reference-library.md
       - Test kit: reference-kit.md

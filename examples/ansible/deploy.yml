@@ -22,7 +22,7 @@
       changed_when: false
       failed_when: false
     - name: Reload, and go back if clients suffer
-      ansible.builtin.command: keepalive-ctl reload --keep-rollback --trial {{ trial_seconds }}
+      ansible.builtin.command: keepalive-ctl reload --trial {{ trial_seconds }}
       register: reload
       changed_when: true
       when: installed is changed or running.rc != 0

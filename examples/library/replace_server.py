@@ -14,6 +14,9 @@ async def replace(file: str, old: str, new: str, *, confirm: bool) -> None:
 
     with Editor(file) as editor:
         editor.add_server(new, like=old, settings={"alpha": True})  # no clients until its checks pass
+    if confirm:  # it accepts only the reasons that a preview or a refusal has shown for these files
+        for reason in (await daemon.get("/v1/config/preview"))["reasons"]:
+            print(f"accepting: {reason}")
     await daemon.reload(confirm=confirm)
     await daemon.wait_healthy(new, timeout=120)
     if any(server.state in ("drained", "disabled") for server in await daemon.servers(server=new)):

@@ -85,6 +85,7 @@ class AgentCheck(NetworkCheckConfig):
                 "agent-without-port",
                 "AGENT_CHECK connects to the port of the service itself",
                 "set connect_port to the port of the agent",
+                loses=False,
             )
 
     def for_member(self, endpoint: Endpoint, weight: int) -> AgentCheck:

@@ -100,7 +100,7 @@ class ExpectCheck(TlsCheckConfig):
             remedy = "write either tls or one starttls; the check is ignored"
             draft.refuse("conflict", "TLS would start twice", remedy)
         elif not any(name.startswith("expect") for name in names):
-            draft.warn("no-expect", "EXPECT_CHECK has no expect, so any reply passes")
+            draft.warn("no-expect", "EXPECT_CHECK has no expect, so any reply passes", loses=False)
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         """Return the steps for the tools that print a configuration. A repeated keyword needs a tuple."""

@@ -1,109 +1,268 @@
-"""Distinguish a damaged configuration file from one with an ordinary mistake. Pure.
+"""Tell damage from a lesser mistake, by what the files would change in the running configuration. Pure.
 
-When the daemon starts, it skips an ordinary mistake and runs the rest of the file, as keepalived does. It
-must not start with files that a reload has refused for damage (`is_damaged` in
-`daemon/reload/reload_checks.py`). Damage means that a file is truncated or cannot be read to its end, that a
-whole block is dropped, or that an access list is broken.
+A start skips a lesser mistake and runs the rest, as keepalived does. It does not run damaged files. The same
+typo can be either: `wieght 3` is damage in place of a running `weight 3`, and is not as a further line.
 
-Only *new* damage counts, so each function compares the running configuration with the new one.
+`harmful_losses` judges the diagnostics, each by its `Grade`. `lost_lists` judges the access lists, which can
+also get lost without a diagnostic.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import cached_property
 from typing import Final
 
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessKeywords, AccessList
-from keepalive_py.config.language.diagnostics import Diagnostic
-from keepalive_py.config.language.new_diagnostics import new_losses
-from keepalive_py.config.language.source import SourceProblem
-from keepalive_py.config.model import Config
-from keepalive_py.config.schema.declarations import keywords_of
-from keepalive_py.config.tools.diff import stored_name
-from keepalive_py.config.unmatched_blocks import lost_extensions
+from keepalive_py.config.blocks.virtual_server import ServiceHead
+from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Span
+from keepalive_py.config.language.spelling import LOOSE, nearest
+from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.outline import Form, Line, Outline
+from keepalive_py.config.schema.declarations import UNSET, keywords_of
+from keepalive_py.config.tools.diff import service_title
 
-__all__ = ["has_new_damage", "has_new_unreadable_file", "ignores_access_keyword", "loses_access_list"]
+__all__ = ["KEPT", "Edit", "harmful_losses", "is_about_access", "lost_lists"]
 
-# The codes of the diagnostics which show that part of a file is missing or was not read.
-NOT_READ_TO_THE_END: Final = frozenset({
-    "bad-sequence", "carriage-return", "definition-too-long", "encoding", "endless-definition",
-    "extra-brace", "include-too-wide", "missing-brace", "not-text", "nul-byte", "stray-brace",
-    "too-deep", "too-many-files", "too-many-lines", "unfinished-block",
-})  # fmt: skip
-# These paths have no content that could have been lost.
-WITHOUT_TEXT: Final = (SourceProblem.MISSING, SourceProblem.NULL, SourceProblem.DIRECTORY)
-BROKEN_LIST: Final = frozenset({"empty-allow-list", "incomplete-list"})
-ACCESS_KEYWORDS: Final = frozenset(
-    name for keyword in keywords_of(AccessKeywords) for name in (keyword.name, *keyword.aliases)
-) | {ALLOW, DENY}
+# The end of the name of an allow list that release 0.10.0 has kept for a service whose files had lost it.
+KEPT: Final = " (kept)"
+ATTACHMENTS: Final = [keyword for keyword in keywords_of(AccessKeywords) if keyword.into.endswith("_list")]
+ACCESS_KEYWORDS: Final = {ALLOW, DENY, *(name for each in ATTACHMENTS for name in (each.name, *each.aliases))}
 
 
-def has_new_damage(
-    before: Sequence[Diagnostic], after: Sequence[Diagnostic], texts: Mapping[str, bytes]
-) -> bool:
-    """Return whether the diagnostics `after` show damage that `before` did not. `texts` are the new files."""
-    return any(
-        _is_damage(diagnostic) or _is_truncated_keyword(diagnostic, texts)
-        for diagnostic in new_losses(before, after)
-    )
+class Edit:
+    """The running configuration and the files. Their outlines are read only when a mistake needs them."""
+
+    def __init__(
+        self, running: Config, files: Config, read_old: Callable[[], Outline], read_new: Callable[[], Outline]
+    ) -> None:
+        self.running = running
+        self.files = files
+        self._read_old = read_old
+        self._read_new = read_new
+
+    @cached_property
+    def old(self) -> Outline:
+        return self._read_old()
+
+    @cached_property
+    def new(self) -> Outline:
+        return self._read_new()
+
+    @cached_property
+    def gone(self) -> list[Line]:
+        """The old lines that their block no longer has. A setting with another value is among them."""
+        written = {(line.key, line.text) for line in self.new if line.is_valid}
+        valid = (line for line in self.old if line.is_valid)
+        lines = (line for line in valid if line.key[:-1] in self.new or line.key[:-1] == ("global_defs",))
+        return [line for line in lines if (line.key, line.text) not in written]
+
+    def gone_beside(self, line: Line) -> list[Line]:
+        """Return the old lines of the same block that are absent now."""
+        return [old for old in self.gone if old.key[:-1] == line.key[:-1] and not self._is_replaced(old)]
+
+    def _is_replaced(self, old: Line) -> bool:
+        """Tell whether a setting has another value now. Of a keyword with several lines, one may be lost."""
+        valid = [line for line in self.new.by_key.get(old.key, ()) if line.is_valid]
+        return len(valid) >= len(self.old.by_key[old.key])
 
 
-def has_new_unreadable_file(before: Mapping[str, SourceProblem], after: Mapping[str, SourceProblem]) -> bool:
-    """Return whether a file has become unreadable. A deleted file, /dev/null and a directory do not count."""
-    return any(why not in WITHOUT_TEXT and before.get(path) is not why for path, why in after.items())
+# Mistakes
 
 
-def _is_truncated_keyword(diagnostic: Diagnostic, texts: Mapping[str, bytes]) -> bool:
-    """Return whether it reports an unknown keyword in a last line that has no line feed.
+def harmful_losses(edit: Edit, losses: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
+    """Yield those of the new losses that are damage."""
+    for loss in losses:
+        if loss.grade is Grade.DAMAGE:
+            yield loss
+        elif loss.grade is Grade.CLASH:
+            names = {f"name {vs.name}" for vs in edit.running.virtual_servers}
+            names |= {f"vrrp_instance {name}" for name in edit.running.vrrp_instances}
+            if not names.isdisjoint(loss.rivals):
+                yield loss
+        elif loss.grade is not Grade.USELESS and edit.running != edit.files and _changes_what_ran(edit, loss):
+            yield loss
 
-    Such a word is taken for the stump of a keyword in a truncated file. If the cut lies between two blocks,
-    no brace is missing, so no other diagnostic shows the truncation."""
-    if diagnostic.subject is None or diagnostic.code != "unknown-keyword":  # `subject` is its position
-        return False
-    text = texts.get(diagnostic.subject.file)
-    return text is not None and diagnostic.subject.line > text.count(b"\n")
+
+def is_about_access(loss: Diagnostic) -> bool:
+    """Tell whether a keyword of access lists is misspelt or misplaced, so that a service lacks its list."""
+    return loss.grade is Grade.MISREAD and not ACCESS_KEYWORDS.isdisjoint((loss.keyword, loss.replacement))
 
 
-def _is_damage(diagnostic: Diagnostic) -> bool:
-    if diagnostic.drops_block or diagnostic.code in NOT_READ_TO_THE_END or diagnostic.code in BROKEN_LIST:
+def _changes_what_ran(edit: Edit, loss: Diagnostic) -> bool:
+    position = loss.rendered_at or loss.subject
+    lines = edit.new.at(position) if position else []
+    if not lines:  # as in a definition, or in a template's values: it can stand for any line
+        return bool(edit.gone)
+    if loss.grade is Grade.UNFIT:
+        # A message about names may point to the block that lists them.
+        within = (each for line in lines for each in line.walk() if each is line or each.form is Form.ENTRY)
+        return any(_replaces_own(edit, line) or _names_renamed_block(edit, line) for line in within)
+    return any(_is_misread_harmfully(edit, line, loss) for line in lines)
+
+
+def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
+    if line.key[:1] not in edit.old and line.parent is not None:
+        return is_about_access(loss)  # nothing of it ran, but a new service must not begin without its list
+    if loss.drops_block and line.form is not Form.BLOCK and line.parent is not None:
+        line = line.parent
+    if line.form is Form.ENTRY or (line.form is Form.BLOCK and line.keyword is not None):
+        if not line.is_valid or (line.form is Form.BLOCK and not loss.drops_block):
+            return _replaces_own(edit, line)
+        is_dropped = loss.drops_block or line.form is Form.ENTRY
+        # Of several blocks with one key, the faulty one may be the new one.
+        return is_dropped and len(edit.old.by_key.get(line.key, ())) >= len(edit.new.by_key[line.key])
+    if line.form is Form.BLOCK:
+        return _is_misspelt_block(edit, line) or _shifts_running_lines(edit, line)
+    # A missing line break turns the next keyword into a further word.
+    if any(old.name in line.words[1:] for old in edit.gone_beside(line)):
         return True
-    return ignores_access_keyword(diagnostic)
+    if line.keyword is None:
+        return any(map(_is_missed, _meant_by(edit, line, loss)))
+    return line.key[:-1] in edit.old and _gets_another_value(edit, line)
 
 
-def ignores_access_keyword(diagnostic: Diagnostic) -> bool:
-    """Return whether a keyword of access lists is misspelt or misplaced, so that a service lacks its list."""
-    is_misplaced = diagnostic.code == "unknown-keyword" and diagnostic.keyword in ACCESS_KEYWORDS
-    return is_misplaced or diagnostic.replacement in ACCESS_KEYWORDS  # the suggested spelling
-
-
-def loses_access_list(old: Config, new: Config, kept: Container[str] = ()) -> bool:
-    """Return whether a service has fewer usable access lists than before, or the side file's list has lost
-    its service. The services named in `kept` have lost their allow list earlier.
-    """
-    if any(block.has_access_list for block in lost_extensions(old, new)):
-        return True
-    with_lists = {vs.identity: vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
-    if not with_lists:
+def _replaces_own(edit: Edit, line: Line) -> bool:
+    """Tell whether the line is new, and one of its kind has gone from its block."""
+    if any(old.text == line.text for old in edit.old.by_key.get(line.key, ())):
         return False
-    for vs in new.virtual_servers:
-        before = with_lists.get(vs.identity)
-        if before is None:
-            continue
-        allow_lists = 0 if stored_name(vs) in kept else _count_usable(before.allow_list, old.allow_lists)
-        if _count_usable(vs.allow_list, new.allow_lists) < allow_lists:
+    siblings = (old for old in edit.gone if old.key[:-1] == line.key[:-1])
+    return any(line.form is Form.ENTRY or old.name == line.name for old in siblings)
+
+
+def _names_renamed_block(edit: Edit, line: Line) -> bool:
+    """Tell whether the line ran, and the block that it names has another name now, and was not removed."""
+    added = {block.name for block in edit.new.top if block.key not in edit.old}
+    renamed = (old for old in edit.gone if old.parent is None and old.name in added)
+    return line.key in edit.old and any(old.text in line.words for old in renamed)
+
+
+def _is_misspelt_block(edit: Edit, line: Line) -> bool:
+    """Tell whether an unknown block has the head of one that has gone, or is that block, misplaced."""
+    head = "".join(line.words[1:])
+    for old in edit.gone_beside(line):
+        if old.form is Form.BLOCK and (
+            head == "".join(old.words[1:]) or "".join(line.words) == "".join(old.words)
+        ):
             return True
-        if _count_usable(vs.deny_list, new.deny_lists) < _count_usable(before.deny_list, old.deny_lists):
+    return any(old.words == line.words and _is_near(old, line) for old in edit.gone)
+
+
+def _shifts_running_lines(edit: Edit, line: Line) -> bool:
+    """The `}` of an unknown block ends the block around it, so later lines are read one level too high."""
+    while line.parent is not None:
+        siblings = line.parent.children
+        if any(later.key in edit.old for later in siblings[siblings.index(line) + 1 :]):
             return True
+        line = line.parent
     return False
 
 
-def _count_usable(names: tuple[str, ...] | None, lists: Mapping[str, AccessList]) -> int:
-    """Count the named lists that have entries, all of them valid.
+def _meant_by(edit: Edit, line: Line, loss: Diagnostic) -> list[Line]:
+    """Return the old settings that a line with an unknown keyword may stand for."""
+    word = line.words[0]
+    beside = edit.gone_beside(line)
+    spelt = nearest(word.lower(), [old.words[0].lower() for old in beside], LOOSE)
+    misspelt = [
+        old
+        for old in beside
+        if old.name == loss.replacement
+        or old.words[0].lower() == spelt
+        or word.startswith(old.words[0])  # glued to its value
+        or (loss.replacement is None and line.words[1:] == old.words[1:] != ())
+    ]
+    # A setting may also have moved into the wrong block, or out of all blocks.
+    moved = (old for old in edit.gone if old.words[0] == word and old.key not in edit.new)
+    return misspelt + [old for old in moved if _is_near(old, line)]
 
-    An entry that could not be parsed is kept as a `str`, and makes the service deny all clients."""
-    count = 0
-    for name in names or ():
-        entries = lists[name].entries if name in lists else ()
-        if entries and not any(isinstance(entry, str) for entry in entries):
-            count += 1
-    return count
+
+def _is_near(old: Line, line: Line) -> bool:
+    return line.parent is None or old.key[0] == line.key[0]
+
+
+def _is_missed(old: Line) -> bool:
+    """Tell whether a block is different without this line, which is not so if it has the default value."""
+    return old.keyword is None or old.keyword.inherit or old.value != old.keyword.default
+
+
+def _gets_another_value(edit: Edit, line: Line) -> bool:
+    """Tell whether a setting with a faulty value would differ from the running one."""
+    assert line.keyword is not None
+    before = [old for old in edit.old.by_key.get(line.key, ()) if old.value is not UNSET]
+    if line.value is UNSET:  # the line is ignored
+        return any(_is_missed(old) for old in edit.gone_beside(line) if old.key == line.key)
+    if before:
+        return all(old.value != line.value for old in before)
+    return bool(line.value != line.keyword.default)
+
+
+# Access lists
+
+
+def lost_lists(edit: Edit, vanished: Callable[[Iterable[str]], str]) -> Iterator[tuple[Span | None, str]]:
+    """Yield the services that stay, and whose access list would be empty, broken, or lost with its file.
+
+    `vanished` describes the first of some files that is missing or blank by accident, or returns "".
+    """
+    old, new = edit.running, edit.files
+    if not any(vs.allow_list or vs.deny_list for vs in (*old.virtual_servers, *new.virtual_servers)):
+        return
+    running = _by_identity(old)
+    for identity, blocks in _by_identity(new).items():
+        if identity not in running:
+            continue
+        vs = blocks[0]
+        fault = _fault_of_lists(blocks, new)
+        if fault and not _fault_of_lists(running[identity], old):
+            yield vs.allow_list_where or vs.where, f"{service_title(vs)} would lose its access list: {fault}"
+        for name in sorted(_list_names(running[identity]) - _list_names(blocks)):
+            if name.endswith(KEPT):
+                cause = "" if any(each.allow_list for each in blocks) else "the files lack its allow list"
+            else:
+                cause = vanished(_attaching_files(edit.old, vs, name))
+            if cause:
+                effect = "admit the clients that it denies" if name in old.deny_lists else "admit all clients"
+                yield None, f"{cause}, so {service_title(vs)} would {effect}"
+
+
+def _by_identity(config: Config) -> dict[object, list[VirtualServer]]:
+    """Group the blocks, because a service has the lists of all its blocks."""
+    blocks: dict[object, list[VirtualServer]] = {}
+    for vs in config.virtual_servers:
+        blocks.setdefault(vs.identity, []).append(vs)
+    return blocks
+
+
+def _list_names(blocks: list[VirtualServer]) -> set[str]:
+    return {name for vs in blocks for name in (*(vs.allow_list or ()), *(vs.deny_list or ()))}
+
+
+def _fault_of_lists(blocks: list[VirtualServer], config: Config) -> str:
+    allowing = [name for vs in blocks for name in vs.allow_list or ()]
+    denying = [name for vs in blocks for name in vs.deny_list or ()]
+    fault = _first_broken(allowing, config.allow_lists) or _first_broken(denying, config.deny_lists)
+    if not fault and allowing and not any(config.allow_lists[name].entries for name in allowing):
+        return f"{allowing[0]} is empty"
+    return fault
+
+
+def _first_broken(names: list[str], lists: Mapping[str, AccessList]) -> str:
+    for name in names:
+        if name not in lists:
+            return f"{name} is not defined"
+        if any(isinstance(entry, str) for entry in lists[name].entries):  # a line that could not be read
+            return f"{name} cannot be read whole"
+    return ""
+
+
+def _attaching_files(outline: Outline, vs: VirtualServer, name: str) -> Iterator[str]:
+    """Yield the files whose lines attach a list to a service, and the files that include those."""
+    head = ServiceHead().write(vs.head)
+    for block in outline.top:
+        if block.name != "virtual_server" or block.text != head:
+            continue
+        for line in block.children:
+            span = line.span if line.keyword in ATTACHMENTS and name in line.words[1:] else None
+            while span is not None:
+                yield span.file
+                span = span.origin.included_from

@@ -1,6 +1,6 @@
 """The reasons for which a reload is refused, or needs the operator's confirmation. Pure.
 
-Files are *on hold* if the daemon must not run them again by itself, for example after a rollback. A *trial*
+Files are *on hold* while they still have a change that a rollback or a failed trial has undone. A *trial*
 is a reload that the daemon watches, and undoes if it does harm. A *loss* is a setting that is written but
 would be ignored.
 """
@@ -10,7 +10,18 @@ from __future__ import annotations
 import enum
 from typing import Final, NamedTuple
 
-__all__ = ["FINAL_KINDS", "LOADED_BY_WATCH", "NOT_IN_EFFECT", "Reason", "ReasonKind", "reasons_of"]
+from keepalive_py.config.language.diagnostics import Span
+
+__all__ = [
+    "FINAL_KINDS",
+    "HOLD_KINDS",
+    "located",
+    "LOADED_BY_WATCH",
+    "NOT_IN_EFFECT",
+    "Reason",
+    "ReasonKind",
+    "reasons_of",
+]
 
 # The commands recognize these texts, also from nodes of other releases. The first says what a trial has not
 # verified, and the second begins a warning of a reload.
@@ -24,10 +35,12 @@ class ReasonKind(enum.Enum):
     NEEDS_RESTART = enum.auto()  # only a new process can run the configuration
     BLOCKER = enum.auto()  # something else must change first, such as another program on the host
 
-    FAILED_TRIAL = enum.auto()  # the files are on hold, because a trial has undone them
-    ROLLBACK = enum.auto()  # the files are on hold, because of a rollback
+    HOLD = enum.auto()  # the files still have a change that was undone
+    HOLD_UNTIL_TRIAL = enum.auto()  # likewise, but a trial may apply it
+    UNPUBLISHED = enum.auto()  # the cluster's shared file has a text that is no version
     FAILED_TEST = enum.auto()  # the file has `reload_check_config`, and would fail `-t`
     LOSS = enum.auto()  # a setting would be ignored
+    UNFIT = enum.auto()  # a file has become blank, or the host lacks what a running block would need
     # A setting would be ignored on this host. Only the running daemon can detect that, and not the parser.
     HOST_LOSS = enum.auto()
     BEHAVES_DIFFERENTLY = enum.auto()  # a setting would work differently; this does not stop a rollback
@@ -39,17 +52,18 @@ class ReasonKind(enum.Enum):
 
 
 FINAL_KINDS: Final = (ReasonKind.NEEDS_RESTART, ReasonKind.BLOCKER)  # no confirmation overrides them
+HOLD_KINDS: Final = (ReasonKind.HOLD, ReasonKind.HOLD_UNTIL_TRIAL)
 
 
 class Reason(NamedTuple):
-    """One reason against a reload.
-
-    If `text` only summarizes the changes, other files could give the same text. `digest` is then the hash of
-    the files, so that the operator's confirmation applies only to these files."""
+    """One reason against a reload."""
 
     kind: ReasonKind
     text: str
-    digest: str = ""
+
+
+def located(where: Span | None, text: str) -> str:
+    return text if where is None else f"({where.file}: Line {where.line}) {text}"
 
 
 def reasons_of(kind: ReasonKind, *texts: str) -> list[Reason]:

@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
-from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Severity
 from keepalive_py.config.model import CheckConfig, Config, RealServer, VirtualServer
 from keepalive_py.net import Endpoint, Family
 
@@ -140,11 +140,14 @@ def _two_names_warning(earlier: VirtualServer, later: VirtualServer, shared: _Se
         service = f"fwmark {shared.first}"
     else:
         service = str(shared.endpoint)
+    other = f"; `{earlier.name}` is in {earlier.where.file}" if earlier.where else ""
     return Diagnostic(
         Severity.WARNING,
         "two-names",
         f"the service {service} has blocks with different names",
         later.where,
         label=f"`{earlier.name}` and `{later.name}` would get each other's clients; "
-        "give each its own address or port, or both the same name",
+        f"give each its own address or port, or both the same name{other}",
+        grade=Grade.CLASH,
+        rivals=(f"name {earlier.name}", f"name {later.name}"),
     )

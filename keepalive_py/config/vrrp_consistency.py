@@ -16,7 +16,7 @@ from typing import Any, Final
 from keepalive_py.config.blocks.global_defs import GlobalDefs
 from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
 from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance, priority_of
-from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity, Span
 from keepalive_py.config.model import Config
 from keepalive_py.config.vrrp_trackers import Finding, cleared_weights, ignored_weights, unknown_services
 from keepalive_py.net import Family
@@ -128,7 +128,13 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
                 f"as {min(others)} on the same interface: give it another one"
             )
             yield Diagnostic(
-                Severity.ERROR, "duplicate-vrid", text, subject=instance.where, exit_class=ExitClass.GENERAL
+                Severity.ERROR,
+                "duplicate-vrid",
+                text,
+                subject=instance.where,
+                exit_class=ExitClass.GENERAL,
+                grade=Grade.CLASH,
+                rivals=tuple(f"vrrp_instance {name}" for name in (instance.name, *others)),
             )
 
 

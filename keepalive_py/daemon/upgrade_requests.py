@@ -80,25 +80,20 @@ async def upgrade_blocker(reloader: Reloader, life_cycle: LifeCycle) -> str:
 
 
 async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: LoadedConfig) -> str:
-    """Return why a reload would refuse the configuration files, or "".
-
-    Unlike a refused reload, a refusal here puts no files on hold.
-    """
-    if reloader.history.is_saved and await life_cycle.holds_on(files):
-        # The files are on hold already, and the hold and the running configuration are saved. So the new
-        # program will ignore the files, and continue with that configuration.
-        return ""
+    """Return why a reload would refuse the configuration files, or ""."""
     running = reloader.running.loaded
-    validation = validate_reload(reloader.options, running, files, life_cycle.hold_reasons(files))
+    holds = [hold.reason for hold in await life_cycle.holds_on(files)]
+    validation = await asyncio.to_thread(validate_reload, reloader.options, running, files, holds)
+    if reloader.history.is_saved and (holds or validation.damage):
+        return ""  # the new program comes to the same verdict, and continues with the saved configuration
     if not validation.refusal and files.capture.digest != running.capture.digest:
-        # Changed files also need the consent of the components, which only `reloader.validate` asks.
+        # Changed files also need the consent of the components and of the cluster, which only `judge` asks.
         # REFUSED_BY_HOST: the cause was not in the text, and only a running daemon or the kernel can tell it.
         if life_cycle.state is State.REFUSED_BY_HOST:
             return "the last reload was refused for a reason of this host; reload successfully first"
         async with reloader.lock:
-            validation = await reloader.validate(files)
+            validation = await life_cycle.judge(ReloadRequest(is_typed=True), files)
         # `validate_reload` has refused changes of fixed settings, so here this kind means a replaced program.
-        if ReasonKind.NEEDS_RESTART in validation.kinds:
+        if validation.kinds == {ReasonKind.NEEDS_RESTART}:
             return ""  # only the new program has the code for these files
-    validation = life_cycle.with_held_edits(validation, files)
     return f"{validation.refusal}; {validation.remedy}".removesuffix("; ")  # "" if both are empty

@@ -209,6 +209,7 @@ class _Vetting:
             summary,
             subject=check.where,
             exit_class=exit_class,
+            loses=severity is Severity.ERROR,  # a warning is only about the security of the code
             depends_on_host=depends_on_host,
         )
         self.diagnostics.setdefault(summary, diagnostic)

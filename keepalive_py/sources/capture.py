@@ -34,6 +34,8 @@ class ConfigSnapshot:
     # Each warning is stored as the arguments of a TemplateError, so that it fits into JSON.
     inputs: TemplateInputs | None = field(default=None, compare=False)
     warnings: Sequence[Sequence[Any]] = field(default=(), compare=False)
+    # Only in a generation of an earlier release: allow lists that its texts lack, as they are stored.
+    kept_lists: dict[str, Any] | None = field(default=None, compare=False)
 
     @cached_property
     def digest(self) -> str:
@@ -78,6 +80,7 @@ class ConfigSnapshot:
             "matches": {pattern: list(paths) for pattern, paths in self.matches.items()},
             "inputs": self.inputs and self.inputs._asdict(),
             "warnings": list(self.warnings),
+            **({"kept_lists": self.kept_lists} if self.kept_lists else {}),
         }
 
     @classmethod
@@ -94,6 +97,7 @@ class ConfigSnapshot:
                 (str(text), str(file), *map(int, position[:2]))  # a line and a column, if there are any
                 for text, file, *position in value.get("warnings", ())
             ],
+            kept_lists=value.get("kept_lists"),
         )
 
 

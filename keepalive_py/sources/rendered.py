@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Origin, Severity, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Origin, Severity, Span
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.config.redact import has_secret
 from keepalive_py.config.secret import HIDDEN
@@ -51,7 +51,11 @@ class TemplateError(Exception):
         """
         may_recur = KNOWN_KEYS_MARKER in self.summary
         return replace(
-            self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK, may_recur=may_recur
+            self.diagnostic(),
+            severity=Severity.WARNING,
+            exit_class=ExitClass.OK,
+            may_recur=may_recur,
+            grade=Grade.USELESS if may_recur else Grade.MISREAD,
         )
 
 
@@ -143,7 +147,9 @@ class Rendered:
             shown = HIDDEN if diagnostic.is_secret or has_secret(line) else line
             notes = (*notes, f"line {subject.line} of the rendered text: {shown}")
         context = None if diagnostic.context is None else self.place(diagnostic.context)
-        return replace(diagnostic, subject=self.place(subject), context=context, notes=notes)
+        return replace(
+            diagnostic, subject=self.place(subject), context=context, notes=notes, rendered_at=subject
+        )
 
     def place(self, span: Span) -> Span:
         """Return the position in the template that made this text."""

@@ -48,7 +48,11 @@ class SecretFile:
         return f"the secret in {self.path} {verb} with a blank, which counts as a part of it"
 
     def warnings(self, where: Span | None) -> list[Diagnostic]:
-        return [Diagnostic(Severity.WARNING, "secret-blank", self.blanks, where)] if self.blanks else []
+        return (
+            [Diagnostic(Severity.WARNING, "secret-blank", self.blanks, where, loses=False)]
+            if self.blanks
+            else []
+        )
 
 
 def read_secret(path: str, most: int = MAX_BYTES, *, must_be_private: bool = True) -> SecretFile:

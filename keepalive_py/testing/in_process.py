@@ -57,7 +57,7 @@ class InProcessDaemon(DaemonRuntime):
             self.state = state_directory(options, {})
             # A function, because `Daemon.kill` replaces the records.
             self.event_log = RecordingEventLog(lambda: environment.records)
-            self.history = ConfigHistory(self.state, options.config_history)
+            self.history = ConfigHistory(self.state, options.config_history, options.config_id)
         # The simulated programs look up the tracked scripts and processes there.
         environment.programs.config = self.running.config
 

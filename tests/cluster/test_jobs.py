@@ -72,8 +72,9 @@ def test_the_known_peers_and_a_kept_list_of_0_9_survive_an_upgrade_and_the_way_b
             daemon.start_and_wait()
             site.wait_served({"blog": 0})
             kinds = {problem["kind"] for problem in daemon.status()["problems"]}
-            assert ("access_list_kept" in kinds, "stored_data_unreadable" in kinds) == (True, False), program
+            kind = "config_on_hold" if program == KeepalivePy.program else "access_list_kept"
+            assert (kind in kinds, "stored_data_unreadable" in kinds) == (True, False), program
             assert (site.request("shop"), peers.read_text()) == (None, known_peers), program
-            # Each release saves a generation with the kept list, for the next one to read.
+            # The next release has to read the kept list, and judge other files.
             services.write_text(services.read_text() + "# edited\n")
         assert site.command(0, "drain --node --wait 1s").returncode == 1

@@ -312,7 +312,7 @@ async def test_the_status_names_a_node_that_runs_another_text(cluster: list[Node
     await wait_until_differing()
     assert await second.ctl("cluster", "status", "--check") == 0
     write(second, SERVERS.replace("wrr", "sh"))
-    assert await second.ctl("reload") == 0
+    assert [await second.ctl("reload", option) for option in ("--preview", "--confirm")] == [1, 0]
     assert await second.ctl("status", "--json") == 0
     assert '"kind": "version_differs"' in capsys.readouterr().out  # at once
     await wait_until_differing("lvs2")
@@ -454,6 +454,9 @@ async def test_put_asks_on_a_node_that_already_lacks_the_service(words, cluster,
     assert await put(first, SERVERS, "--at-once") == 0
     assert await put(first, SERVERS + SERVERS.replace("192.0.2.10", "192.0.2.11"), "--at-once") == 0
     write(second, SERVERS)
+    capsys.readouterr()
+    assert await second.ctl("reload") == 1
+    assert "cluster config put" in capsys.readouterr().err
     assert await second.ctl("reload", "--confirm") == 0
     await until(lambda: third.membership.status()["nodes"]["lvs2"]["version_differs"])
     capsys.readouterr()

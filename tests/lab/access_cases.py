@@ -2,7 +2,6 @@
 
 import contextlib
 import random
-import re
 import select
 import socket
 import threading
@@ -115,7 +114,7 @@ def test_lists_admit_and_deny_clients_of_both_families(chain):
 
 
 @pytest.mark.parametrize("accident", ["emptied", "deleted"])
-def test_a_restart_keeps_a_lost_allow_list_until_a_confirmation(chain, accident):
+def test_a_restart_keeps_a_lost_allow_list_until_it_is_taken_off(chain, accident):
     chain.add_clients(4, NUMBERS)
     chain.daemon.options += (f"--state-directory={chain.daemon.config.parent}/state",)
     side = chain.daemon.config.with_name("keepalive_py.conf")
@@ -124,18 +123,17 @@ def test_a_restart_keeps_a_lost_allow_list_until_a_confirmation(chain, accident)
     chain.run(service(4, 80))
     expect(chain, [16, 17], VIP[4])
     side.write_text(group("allow") + extension) if accident == "emptied" else side.unlink()
-    for port in (81, 82):
+    for _ in range(2):
         chain.daemon.stop()
-        chain.run(service(4, 80), service(4, port))
-        expect(chain, NUMBERS, VIP[4], port)
+        chain.daemon.start_and_wait()
         expect(chain, [16, 17], VIP[4])
+        assert "critical" in chain.problems()["config_on_hold"]
     chain.daemon._call_and_wait(lambda: chain.daemon.send(upgrade.SIGNAL), "Startup complete")
-    chain.ctl("reload")
     expect(chain, [16, 17], VIP[4])
-    assert "critical" in chain.problems()["access_list_kept"]
-    chain.ctl(*re.search("`keepalive-ctl (.*?)`", chain.problems()["access_list_kept"])[1].split())
-    expect(chain, [] if accident == "emptied" else NUMBERS, VIP[4])
-    assert "access_list_kept" not in chain.problems()
+    side.write_text("# no list\n")
+    chain.ctl("reload")
+    expect(chain, NUMBERS, VIP[4])
+    assert "config_on_hold" not in chain.problems()
 
 
 def test_a_port_that_changes_only_in_the_main_file_opens_nothing(chain):

@@ -1,8 +1,8 @@
 """The daemon of a simulated host: the real life cycle and history, with a model of files and clients.
 
 The first word of a file says how it behaves. `invalid` has a loss, so that a reload refuses it and a start
-runs it. `unusable` has one that only a running daemon finds. `damaged` has one that puts it on hold when it
-is refused. `bad` cuts clients off, and `only NAME` does so on that node.
+runs it. `unusable` has one that only a running daemon finds. `damaged` has one that a start
+does not run either. `bad` cuts clients off, and `only NAME` does so on that node.
 """
 
 import asyncio
@@ -12,13 +12,17 @@ from types import SimpleNamespace
 from unittest import mock
 
 from keepalive_py.component import Component
-from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.build import language
+from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Severity
+from keepalive_py.config.language.source import Documents
 from keepalive_py.config.model import Config
+from keepalive_py.config.outline import Outline
+from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
 from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.reloads import TrialResult, VersionOrigin
 from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload import config_requests, reload_checks, reloader
+from keepalive_py.daemon.reload import config_requests, history, holds, reload_checks, reloader
 from keepalive_py.daemon.reload.history import ConfigHistory, choose_at_start
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig
@@ -28,11 +32,18 @@ from keepalive_py.system import disk, log
 
 OPTIONS = Options(config_history=4)
 CONFIG, UNUSABLE = Config(), Config()
+GRAMMAR = language({}).top
 LOST_QUORUM = ("quorum_lost", "shop")
 
 
 def nothing(*_, **__):
     return ()
+
+
+def outline_of(capture, **_):
+    """Each file is one setting, with its text as the value."""
+    texts = {path: f"{path} {text.decode()}" for path, text in capture.texts.items()}
+    return Outline((LineReader(path, Documents(texts), ReadOptions()) for path in texts), GRAMMAR)
 
 
 @contextlib.contextmanager
@@ -49,6 +60,8 @@ def without_disk():
         mock.patch.multiple(reloader, loading_config=contextlib.nullcontext, diff=nothing),
         mock.patch.object(config_requests, "loading_config", contextlib.nullcontext),
         mock.patch.object(reload_checks, "changes_by_absence", nothing),
+        mock.patch.object(holds, "outline_of", outline_of),
+        mock.patch.object(history, "_names_nothing", nothing),
         mock.patch.object(log, "log_diagnostics", nothing),
         mock.patch.object(os.path, "realpath", str),
     ):
@@ -108,7 +121,7 @@ class ModelDaemon(Component):
         losses = tuple(text.decode() for text in texts if text.startswith(b"invalid"))
         config = UNUSABLE if any(text.startswith(b"unusable") for text in texts) else CONFIG
         cut = tuple(
-            Diagnostic(Severity.ERROR, "missing-brace", text.decode())
+            Diagnostic(Severity.ERROR, "missing-brace", text.decode(), grade=Grade.DAMAGE)
             for text in texts
             if text.startswith(b"damaged")
         )

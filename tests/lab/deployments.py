@@ -45,6 +45,7 @@ PORTS = {"conf.d/blog.conf": 81, "conf.d/shop.conf": 80}
 LIMIT = 300  # seconds for a step
 SETTLE_TIME = 40  # seconds in which both programs have to agree
 PACKAGE_OPTIONS = ("--dont-release-ipvs",)
+UNDONE = " persistence_timeout 77\n"
 COMMANDS = ctl.argument_parser("reload")
 
 
@@ -97,8 +98,8 @@ class History:
         self.daemon = self._create_daemon()
         self.files = {MAIN: self._main(), **{name: self._service(name) for name in PORTS}}
         self.accepted = {}  # the files that the daemon runs
-        self.cut = set()  # the files that a reload has found cut
-        self.rolled_back = {}  # the text of each file that a rollback has undone; None for a deleted one
+        self.cut = set()  # the files that are cut
+        self.has_rolled_back = False
 
     def run(self):
         self.host.write(self.files)
@@ -201,22 +202,24 @@ class History:
             name = self.chance.choice(list(PORTS))
             self._write(name, self._service(name).removesuffix(" }\n}\n"))
             self.cut.add(name)
-            self.host.write(self.files)
-            self.signal()
 
     def roll_back(self):
+        """Undo one setting that no other edit writes. Rewriting or deleting its file takes it away."""
         if not self.is_running:
+            return
+        self.signal()
+        names = [name for name in PORTS if "virtual_server" in self.accepted.get(name, "")]
+        is_undone_back = any(UNDONE in text for text in self.accepted.values())
+        if not names or is_undone_back or self.accepted != self._read_files():
             return
         control, good = Client(str(self.daemon.control), LIMIT), self.accepted
         number = control.get("/v1/config")["generation"]
-        self.edit_service()
+        self._write(names[0], good[names[0]].replace(" protocol TCP\n", f" protocol TCP\n{UNDONE}"))
         self.host.write(self.files)
         self.reload()
         assert not control.post("/v1/config/rollback", generation=number)["refused"]
-        files = self._read_files()
-        changed = [name for name in (MAIN, *PORTS) if files.get(name) != good.get(name)]
         self.accepted = good
-        self.rolled_back |= {name: files.get(name) for name in changed}
+        self.has_rolled_back = True
 
     # ------------------------------------------------------------ the rules
 
@@ -227,15 +230,14 @@ class History:
         return dict(self.files) if self.files[MAIN].strip() else {MAIN: self.files[MAIN]}
 
     def _is_held(self):
-        files = self._read_files()
-        included = (MAIN, *PORTS) if files.get(MAIN, "").strip() else files
-        held = [name for name in included if name in self.rolled_back]
-        return bool(self.cut) or any(files.get(name) == self.rolled_back[name] for name in held)
+        return bool(self.cut) or (
+            self.has_rolled_back and any(UNDONE in text for text in self._read_files().values())
+        )
 
     def _accept(self):
         assert not self._is_held(), "held files were applied"
         self.accepted = self._read_files()
-        self.rolled_back.clear()
+        self.has_rolled_back = False
 
     # ------------------------------------------------------------ deliveries
 

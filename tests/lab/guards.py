@@ -60,6 +60,9 @@ class Case:
 
     def succeeds(self, *lines, node=0):
         for line in lines:
+            if line == "reload --confirm" or (line == "reload" and self.site.kind == "cluster"):
+                self.site.command(node, "reload --preview")  # shows what the confirmation accepts
+                line = "reload --confirm"
             done = self.site.command(node, line)
             assert done.returncode == 0, done
 
@@ -79,6 +82,9 @@ class Case:
         file.write_text(file.read_text() + text)
 
     def refuses_reload(self, words, status=1, options=""):
+        if self.site.kind == "cluster" and "not published" in self.site.command(0, "reload --preview").stdout:
+            # That is one more reason: a trial has to accept it, and removals no longer just wait.
+            status, options = 1, options.replace("--trial", "--confirm --trial")
         running = self.site.get(0, "/v1/config")["digest"]
         self.refuses(f"reload {options}", words, status)
         assert self.site.get(0, "/v1/config")["digest"] == running
@@ -116,9 +122,9 @@ class Case:
         for file, text in texts.items():
             file.write_text(text)
         client = Client(str(self.daemon.control))
-        for _ in range(2):  # the first confirmation covers only the reasons of the last refusal
+        for _ in range(2):  # the first one shows the reasons that the second accepts
             status = client.post("/v1/config/apply", confirm=True)
-        assert (status["refused"], status["holds"], status["kept_lists"]) == (None, [], [])
+        assert (status["refused"], status["holds"]) == (None, [])
         while rows := client.get("/v1/overrides")["overrides"]:
             client.delete("/v1/overrides", server=rows[0]["server"], service=rows[0]["service"] or None)
 
@@ -442,7 +448,7 @@ def hold_after_a_rollback(case):
     case.edit(SERVER, f"{SERVER}weight 2\n")
     case.succeeds("reload", f"config rollback {generation}")
     yield
-    case.refuses_reload("rolled back", options="--keep-rollback")
+    case.refuses_reload("rolled back")
 
 
 # ------------------------------------------------------------ edits, and the rest

@@ -8,7 +8,7 @@ Each operator has an own file on each node, and both edit the shared one. The in
 - held: no text that was refused as damaged, has not passed its trial or was rolled back runs, unless an
   operator asks for just that.
 - refused: no reload applies a refused text without a confirmation.
-- start: a start runs the files, unless one of them is held.
+- start: a start runs the files, unless one of them is damaged or held.
 - lost: an acknowledged change stays until an operator takes it back, and no edit vanishes.
 - undo: no undo fails, and all nodes reach it. Each history ends with one, while every trial would fail.
 """
@@ -48,7 +48,6 @@ class History:
         self.ran = {}  # the texts that have run last, by host
         self.held = defaultdict(set)  # the files that must not run, by host; each is a path with its text
         self.may_be_held = defaultdict(set)  # those, with the other files of their edits
-        self.rolled_back = {}  # all files at the last rollback, by host
         self.acknowledged = {}  # the text of each own file
         self.completed = set()  # the edits of the shared file whose rollout was acknowledged
         self.last_undo = 0  # its version
@@ -225,8 +224,6 @@ class History:
         files, request = host.daemon.running.loaded.instead_of, host.daemon.request
         if request.generation:
             self.world.counts["rollbacks"] += 1
-            self.rolled_back[host] = files.capture.texts
-            self.held[host] |= files.capture.texts.items() - host.daemon.texts.items()
         elif files is None and request.trial_seconds is None:
             self.may_be_held[host].clear()
 
@@ -234,6 +231,7 @@ class History:
         texts, request = host.daemon.texts, host.daemon.request
         files = host.daemon.running.loaded.instead_of
         new = texts.items() - self.ran.get(host, {}).items()
+        undone = self.ran.get(host, {}).items() - texts.items()
         self.ran[host] = texts
         self.world.note(f"{host.name} runs {list(texts.values())}")
         for path, text in texts.items():
@@ -243,6 +241,7 @@ class History:
             self.world.check(self._is_asked_for(host, path, text, request), f"held: {host.name} runs {text}")
         if request is None and files is not None:
             has_cause = not self.may_be_held[host].isdisjoint(files.capture.texts.items())
+            has_cause |= any(text.startswith(b"damaged") for text in files.capture.texts.values())
             self.world.check(has_cause, f"start: {host.name} does not run {files.capture.texts}")
             self.world.counts["starts under a hold"] += 1
         if request is not None and files is None and request.origin is VersionOrigin.NEW:
@@ -253,7 +252,8 @@ class History:
         elif files is None:
             self.held[host] |= new  # until it passes
         if request is not None and request.generation:
-            self.may_be_held[host] |= files.capture.texts.items() - texts.items()
+            self.held[host] |= undone
+            self.may_be_held[host] |= undone
 
     def _is_asked_for(self, host, path, text, request):
         if request is None:
@@ -262,9 +262,7 @@ class History:
             return True
         if request.origin is not VersionOrigin.NEW:
             return path == host.path
-        if request.trial_seconds is not None and not text.startswith(b"damaged"):
-            return True
-        return request.ends_rollback and host.daemon.texts == self.rolled_back.get(host)
+        return request.trial_seconds is not None and not text.startswith(b"damaged")
 
     def _is_settled(self):
         if not all(host.is_ready and not host.membership.etcd_error for host in self.hosts):

@@ -91,4 +91,4 @@ def test_of_the_stored_refusals_only_damaged_and_undone_ones_hold_a_start(node):
     file.write_text(json.dumps(saved))
     node.start()
     assert (node.state / "config/pin.json").exists()
-    assert (node.weights_at_start(), node.weights_at_start(is_upgrade=True)) == ([1, 4], [1, 1])
+    assert (node.weights_at_start(), node.weights_at_start(is_upgrade=True)) == ([1, 4], [1, 4])

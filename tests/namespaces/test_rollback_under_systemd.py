@@ -1,4 +1,4 @@
-"""The unit's reload is the same command as an operator's, and only the operator's ends a rollback."""
+"""Neither the unit's reload nor its restart ends a rollback, and an operator's confirmation does."""
 
 import contextlib
 import json
@@ -25,7 +25,8 @@ def test_a_rollback_outlasts_the_reload_and_the_restart_of_the_unit(tmp_path):
         assert "an operator went back to generation 1" in node.shell("systemctl status keepalive-py")
         node.shell("systemctl restart keepalive-py")
         assert state() == "rolled_back"
-        assert "on hold" in node.shell("keepalive-ctl status || true")
+        assert "held by a rollback" in node.shell("keepalive-ctl status || true")
 
-        node.shell("keepalive-ctl reload")
+        node.shell("! keepalive-ctl reload")
+        node.shell("keepalive-ctl reload --confirm")
         assert state() == "accepted"

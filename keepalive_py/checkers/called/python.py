@@ -97,7 +97,12 @@ class PythonCheck(CalledCheck):
         for option in values["options"]:
             if LOOKS_SECRET.search(option.name):
                 remedy = "use secret_option or option_file to hide it"
-                draft.warn("visible-secret", f"dumps and the API show the option `{option.name}`", remedy)
+                draft.warn(
+                    "visible-secret",
+                    f"dumps and the API show the option `{option.name}`",
+                    remedy,
+                    loses=False,
+                )
 
     def label(self) -> str:
         """Return the name of this check in log lines."""

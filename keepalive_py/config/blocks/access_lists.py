@@ -179,4 +179,6 @@ def unattached_lists(
         for name in sorted(lists.keys() - attached):
             summary = f"no virtual server has {block} {name}: it denies nobody"
             notes = (f"add `{word} {name}` to a virtual_server, or remove the list",)
-            yield Diagnostic(Severity.WARNING, "unattached-list", summary, lists[name].where, notes=notes)
+            yield Diagnostic(
+                Severity.WARNING, "unattached-list", summary, lists[name].where, notes=notes, loses=False
+            )

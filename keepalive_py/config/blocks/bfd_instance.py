@@ -288,7 +288,7 @@ class BfdInstance:
             draft.refuse("bfd-password", summary, "the instance is left out", field="keys")
         ttl = values.get("ttl", 255)
         if values.get("max_hops", 0) > ttl:
-            draft.report("max-hops", f"max_hops is above ttl: {ttl} is used", field="max_hops")
+            draft.report("max-hops", f"max_hops is above ttl: {ttl} is used", field="max_hops", loses=False)
             values["max_hops"] = ttl
 
 

@@ -548,7 +548,11 @@ class BgpAnnouncer:
         if len(set(names)) < len(names):
             draft.refuse("interfaces", "interface, drain_interface and not_announced_interface must differ")
         if not values.get("prefixes") and not values.get("vips"):
-            draft.warn("nothing-announced", "bgp_announcer has neither prefix nor vip: nothing is announced")
+            draft.warn(
+                "nothing-announced",
+                "bgp_announcer has neither prefix nor vip: nothing is announced",
+                loses=False,
+            )
         uplinks = {uplink.name for uplink in values.get("uplinks", ())}
         for peer in values.get("peers", ()):
             if peer.uplink and peer.uplink not in uplinks:

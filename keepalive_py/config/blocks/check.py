@@ -379,5 +379,10 @@ def _set_target(draft: Draft) -> bool:
     if address.is_link_local and address.version == 6 and values["bind_if"] is None:
         draft.refuse("no-bind-if", f"{address} is link-local and needs bind_if", "the check is left out")
     elif target.port == 0 and not context.gets_port_later and not getattr(draft.block, "PORTLESS", False):
-        draft.warn("port-zero", f"{draft.title} goes to port 0", "set connect_port, or a port of the server")
+        draft.warn(
+            "port-zero",
+            f"{draft.title} goes to port 0",
+            "set connect_port, or a port of the server",
+            loses=False,
+        )
     return not draft.refused

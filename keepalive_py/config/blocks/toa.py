@@ -376,4 +376,8 @@ class Toa:
         if draft.is_second("toa"):
             draft.refuse("duplicate", "there is already a toa block: this one is left out")
         if not draft.values.get("modules") and "insert" not in draft.values:
-            draft.warn("no-module", "toa has neither `insert` nor a module: nothing is loaded or verified")
+            draft.warn(
+                "no-module",
+                "toa has neither `insert` nor a module: nothing is loaded or verified",
+                loses=False,
+            )

@@ -221,7 +221,7 @@ def _build_group(head: str, members: list[Any], report: Report) -> VirtualServer
     """Build a `virtual_server_group` from its lines, or return None to drop it (see `Lines.build`)."""
     families = {member.addresses.family for member in members if member.addresses}
     if not members:
-        report("empty-group", f"virtual_server_group {head} has no lines: it is removed")
+        report("empty-group", f"virtual_server_group {head} has no lines: it is removed", loses=False)
         return None
     if len(families) > 1 and any(member.fwmark and not member.family for member in members):
         report(
@@ -234,7 +234,7 @@ def _build_group(head: str, members: list[Any], report: Report) -> VirtualServer
 
 def _build_local_group(head: str, ranges: list[Any], report: Report) -> LocalAddressGroup | None:
     if not ranges:
-        report("empty-group", f"local_address_group {head} has no lines: it is removed")
+        report("empty-group", f"local_address_group {head} has no lines: it is removed", loses=False)
         return None
     return LocalAddressGroup(head, tuple(ranges))
 

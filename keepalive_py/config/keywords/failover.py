@@ -63,7 +63,9 @@ def check_failover(draft: Draft) -> None:
     has_srv = any(isinstance(rs, DnsPool) and rs.has_srv_records for rs in values["real_servers"])
     for name in (field.name for field in fields(FailoverKeywords)):
         if name in draft.written and not backups and not has_srv:
-            draft.warn("no-backup", f"`{name}` has no effect", "add a backup_real_server", field=name)
+            draft.warn(
+                "no-backup", f"`{name}` has no effect", "add a backup_real_server", field=name, loses=False
+            )
     sorry = values["sorry_server"]
     if sorry is not None and sorry.endpoint in backups:
         summary = f"{sorry.endpoint} is a backup_real_server: the sorry server is left out"

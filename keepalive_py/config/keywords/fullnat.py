@@ -22,7 +22,7 @@ from keepalive_py.config.blocks.real_server import RealServer
 from keepalive_py.config.blocks.virtual_server_group import LocalAddressGroup
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.keywords.service_flags import SchedulerFlag
-from keepalive_py.config.language.diagnostics import Severity
+from keepalive_py.config.language.diagnostics import Grade, Severity
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
 from keepalive_py.config.schema.value_types import UINT32, Flag, Integer, Interface, Word
@@ -176,7 +176,7 @@ def resolve_local_addresses(
             )
     elif group is not None and not _has_only_fullnat_sorry_server(draft):
         summary = "no real server is FNAT: its local addresses are not used"
-        draft.warn("local-addresses-unused", summary, field="local_address_group")
+        draft.warn("local-addresses-unused", summary, field="local_address_group", loses=False)
     return group
 
 
@@ -188,7 +188,12 @@ def _has_only_fullnat_sorry_server(draft: Draft) -> bool:
 def _find_group(draft: Draft, groups: Mapping[str, LocalAddressGroup]) -> LocalAddressGroup | None:
     name = draft.values.get("local_address_group")
     if name is not None and name not in groups:
-        draft.report("unknown-group", f"there is no local_address_group {name}", field="local_address_group")
+        draft.report(
+            "unknown-group",
+            f"there is no local_address_group {name}",
+            field="local_address_group",
+            grade=Grade.UNFIT,
+        )
         del draft.values["local_address_group"]
     return groups.get(name) if name is not None else None
 

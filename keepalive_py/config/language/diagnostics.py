@@ -4,7 +4,8 @@ The parser does not raise for a mistake in a file: it appends a `Diagnostic` and
 so that one run reports all of them. `config.tools.render` turns them into text.
 
 A *loss* is a diagnostic about something that is written but ignored (`Diagnostic.is_loss`). A reload that
-adds a loss is refused. `-t` is the configuration test of keepalived, whose exit status we reproduce.
+adds a loss is refused, and its `Grade` tells whether it may also keep a start from running the files
+(`config.damage`). `-t` is keepalived's configuration test, whose exit status we reproduce.
 """
 
 from __future__ import annotations
@@ -12,8 +13,6 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
-
-from keepalive_py.config.language.harmless import HARMLESS
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +41,16 @@ class Severity(enum.IntEnum):
     NOTE = 0
     WARNING = 1
     ERROR = 2
+
+
+class Grade(enum.IntEnum):
+    """How bad a loss is. Whoever raises a diagnostic gives it its grade."""
+
+    USELESS = 0  # the line is read as it was written, and has no effect
+    UNFIT = 1  # the line is well formed, but does not fit the rest, such as a name that nothing defines
+    MISREAD = 2  # the line or block is ignored, or is read as something else
+    CLASH = 3  # two blocks, the `rivals`, claim one identity
+    DAMAGE = 4  # the files cannot be read to their end, or cannot work, whatever ran before
 
 
 class ExitClass(enum.IntEnum):
@@ -87,7 +96,7 @@ class Diagnostic:
     # Set only in the closing "and N more" diagnostic that `Diagnostics` adds when there are too many of a
     # kind. It has one example for each summary that was left out. N is `omitted_count`.
     omitted: tuple[Diagnostic, ...] = field(default=(), compare=False, repr=False)
-    loses: bool | None = None  # if not None, decides `is_loss` in place of `harmless.py`
+    loses: bool | None = None  # False marks a harmless warning or error; with None, all but notes are losses
     keyword: str = ""  # the keyword that has an invalid value, gets its default, or is the topic of a note
     replacement: str | None = None  # a text for `subject` that fixes the problem; "" removes the line
     # The problem concerns one line, and drops no block or entry. If the running configuration already has
@@ -99,8 +108,12 @@ class Diagnostic:
     is_secret: bool = field(default=False, compare=False, repr=False)  # no output may show the source line
     drops_block: bool = False  # a whole block of the text is left out
     depends_on_host: bool = False  # another host might not have this problem
-    # The line has no misspelt word: its value is out of range, or its keyword belongs to another block.
-    is_readable: bool = field(default=False, compare=False, repr=False)
+    grade: Grade = field(default=Grade.USELESS, compare=False, repr=False)
+    rivals: tuple[str, ...] = field(
+        default=(), compare=False, repr=False
+    )  # as "vrrp_instance A", "name shop"
+    # The position in the rendered text, if `subject` has been moved to the template.
+    rendered_at: Span | None = field(default=None, compare=False, repr=False)
 
     @property
     def is_loss(self) -> bool:
@@ -109,7 +122,7 @@ class Diagnostic:
         The severity does not show this, because it follows the exit status of `keepalived -t`."""
         if self.loses is not None:
             return self.loses
-        return self.severity is not Severity.NOTE and self.code not in HARMLESS
+        return self.severity is not Severity.NOTE
 
 
 def exit_status(diagnostics: Iterable[Diagnostic], besides: ExitClass = ExitClass.OK) -> int:
@@ -224,5 +237,5 @@ def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) ->
         omitted_count=count,
         loses=any(item.is_loss for item in (worst, *omitted)),
         drops_block=any(item.drops_block for item in omitted),
-        is_readable=len(omitted) < MAX_OMITTED and all(item.is_readable for item in (worst, *omitted)),
+        grade=max(item.grade for item in (worst, *omitted)),
     )

@@ -14,12 +14,13 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import takewhile
 
-from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Severity
 from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.language.quoting import unknown_escapes
 from keepalive_py.config.schema.declarations import Draft, Keyword, Kind, has_secrets
 from keepalive_py.config.schema.value_types import TRUE_WORDS, Flag, Lines, Seconds, Word
 
-__all__ = ["dropped_text", "has_wrong_unit", "is_foreign_comment", "is_text"]
+__all__ = ["dropped_backslashes", "dropped_text", "has_wrong_unit", "is_foreign_comment", "is_text"]
 
 
 def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) -> Iterator[Diagnostic]:
@@ -35,6 +36,7 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         subject=line.span,
         context=draft.where,
         context_title=draft.title,
+        grade=Grade.MISREAD,
         may_recur=True,  # a reload may repeat a mistake that the running configuration has already
     )
     if extra_words:
@@ -46,6 +48,22 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         advice = "put it in double quotes, or a blank before a comment"
         summary = f"a `!` or `#` ends the value of `{keyword.name}`: {advice}"
         yield warning("cut-value", summary, loses=_is_loss(line, keyword, kind, extra_words))
+
+
+def dropped_backslashes(line: LogicalLine, draft: Draft) -> Iterator[Diagnostic]:
+    """Yield a warning if reading the line takes a backslash out of its pattern, which then means something
+    else. It is no loss, because keepalived reads the pattern in the same way."""
+    if dropped := unknown_escapes(line.raw):
+        first = dropped[0]
+        yield Diagnostic(
+            Severity.WARNING,
+            "dropped-backslash",
+            f"the pattern has `{first}` in place of `\\{first}`: write `\\\\{first}` to keep the backslash",
+            line.span,
+            draft.where,
+            draft.title,
+            loses=False,
+        )
 
 
 def _is_loss(line: LogicalLine, keyword: Keyword, kind: Kind, extra_words: list[str]) -> bool:

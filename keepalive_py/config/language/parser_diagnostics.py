@@ -12,7 +12,8 @@ These fields of a `Diagnostic` decide its consequences:
 
 - `exit_class`: how it counts for the exit status of `-t`. None makes it a warning, which does not count.
 - `loses`: it is a *loss*, a setting that is written but ignored. A reload that adds a loss is refused.
-  With None, the severity and the code decide.
+  With None, the severity decides.
+- `grade`: how bad the loss is.
 - `may_recur`: a reload may repeat this loss if the running configuration already has it.
 - `drops_block`: a whole block is left out.
 """
@@ -26,6 +27,7 @@ from keepalive_py.config.language.diagnostics import (
     Diagnostic,
     Diagnostics,
     ExitClass,
+    Grade,
     Severity,
     Span,
 )
@@ -125,6 +127,7 @@ class ParserDiagnostics:
         loses: bool | None = None,
         may_recur: bool = False,
         drops_block: bool = False,
+        grade: Grade = Grade.USELESS,
     ) -> None:
         self.diagnostics.add(
             Diagnostic(
@@ -139,6 +142,7 @@ class ParserDiagnostics:
                 loses=loses,
                 may_recur=may_recur,
                 drops_block=drops_block,
+                grade=grade,
             )
         )
 
@@ -151,7 +155,9 @@ class ParserDiagnostics:
 
     # Known keywords
 
-    def bad_value(self, line: LogicalLine, keyword: Keyword, draft: Draft, bad: BadValue) -> None:
+    def bad_value(
+        self, line: LogicalLine, keyword: Keyword, draft: Draft, bad: BadValue, grade: Grade = Grade.MISREAD
+    ) -> None:
         exit_class = bad.exit_class
         if isinstance(bad, MissingValue) and not bad.always_fatal:
             # How keepalived counts a missing value depends on the keyword: an ExitClass, or None.
@@ -177,7 +183,8 @@ class ParserDiagnostics:
                 may_recur=affects_one_setting(line, bad, keyword),
                 keyword=keyword.name,
                 drops_block=bad.used is UNSET and opens_block(line, keyword),
-                is_readable=bad.is_readable and affects_one_setting(line, bad, keyword),
+                # A number that is only out of range is well formed.
+                grade=grade if bad.intended is UNSET else Grade.UNFIT,
             )
         )
 
@@ -189,7 +196,7 @@ class ParserDiagnostics:
             summary = f"`{line.keyword}` is deprecated, use {keyword.deprecated}"
             keepalived_only_logs = keyword.quietly
             exit_class = None if keepalived_only_logs else ExitClass.DEPRECATED
-            self.add(line, "deprecated", summary, exit_class, context=draft)
+            self.add(line, "deprecated", summary, exit_class, context=draft, loses=False)
         if keyword.no_effect_reason:
             self.note(line, "no-effect", f"`{keyword.name}` has no effect here", keyword.no_effect_reason)
         if keyword.since == "ours" and not (self.is_side_file or draft.in_extension):
@@ -283,7 +290,7 @@ class ParserDiagnostics:
                 loses=is_block or not is_meaningless,
                 may_recur=not is_block and not hides_word,
                 drops_block=is_block,
-                is_readable=not is_block and word.text in self.language.owners,
+                grade=Grade.MISREAD,
             )
         )
 
@@ -316,10 +323,12 @@ class ParserDiagnostics:
     def stray_brace(self, line: LogicalLine, draft: Draft) -> None:
         note = "its `}` ends the block around it, as in keepalived"
         summary = "`{` where no block begins"
-        self.add(line, "stray-brace", summary, ExitClass.UNKNOWN_KEYWORD, note, context=draft)
+        self.add(
+            line, "stray-brace", summary, ExitClass.UNKNOWN_KEYWORD, note, context=draft, grade=Grade.DAMAGE
+        )
 
     def extra_brace(self, line: LogicalLine) -> None:
-        self.add(line, "extra-brace", "`}` without a `{` before it", ExitClass.BRACES)
+        self.add(line, "extra-brace", "`}` without a `{` before it", ExitClass.BRACES, grade=Grade.DAMAGE)
 
     def no_brace(self, line: LogicalLine | None, draft: Draft) -> None:
         """Report a missing brace. `line` is the next line; if it is in another file, point to the block."""
@@ -338,6 +347,7 @@ class ParserDiagnostics:
                 draft.title,
                 notes=(note,),
                 exit_class=ExitClass.BRACES,
+                grade=Grade.DAMAGE,
             )
         )
 
@@ -366,12 +376,13 @@ class ParserDiagnostics:
                     outermost.where if outermost is not None else None,
                     outermost.title if outermost is not None else "",
                     label="not closed",
+                    grade=Grade.DAMAGE,
                     exit_class=ExitClass.BRACES,
                 )
             )
         if outermost is not None:
             note = "the end of the text closes the block, as in keepalived, and its lines take effect"
-            outermost.warn("unfinished-block", f"{outermost.title} is not closed", note)
+            outermost.warn("unfinished-block", f"{outermost.title} is not closed", note, grade=Grade.DAMAGE)
 
     def skipped_lines(self, line: LogicalLine, lost: int) -> None:
         summary = f"{lost} lines before this one were ignored because of the error above"

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity, Span
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.preprocess.definitions import MAX_LINE_LENGTH, MAX_REFERENCES, ReferenceProblem
@@ -20,14 +20,23 @@ from keepalive_py.config.preprocess.includes import Missing
 from keepalive_py.config.preprocess.sequences import BadSequence
 
 
-def _error(code: str, summary: str, subject: Span | None, label: str = "", *notes: str) -> Diagnostic:
+def _error(
+    code: str, summary: str, subject: Span | None, label: str = "", *notes: str, grade: Grade = Grade.DAMAGE
+) -> Diagnostic:
     return Diagnostic(
-        Severity.ERROR, code, summary, subject, label=label, notes=notes, exit_class=ExitClass.GENERAL
+        Severity.ERROR,
+        code,
+        summary,
+        subject,
+        label=label,
+        notes=notes,
+        exit_class=ExitClass.GENERAL,
+        grade=grade,
     )
 
 
 def _warning(code: str, summary: str, subject: Span | None, label: str = "", *notes: str) -> Diagnostic:
-    return Diagnostic(Severity.WARNING, code, summary, subject, label=label, notes=notes)
+    return Diagnostic(Severity.WARNING, code, summary, subject, label=label, notes=notes, grade=Grade.MISREAD)
 
 
 # Physical lines
@@ -40,6 +49,7 @@ def line_too_long(subject: Span, length: int, limit: int) -> Diagnostic:
         subject,
         "",
         "the whole line is ignored (keepalived reads what follows its first 1023 bytes as a line)",
+        grade=Grade.MISREAD,
     )
 
 
@@ -59,7 +69,12 @@ def wide_encoding(subject: Span, encoding: str) -> Diagnostic:
 def carriage_return(subject: Span) -> Diagnostic:
     summary = "a carriage return (CR) does not end a line: what follows belongs to this one"
     return Diagnostic(
-        Severity.ERROR, "carriage-return", summary, subject, notes=("save the file with LF or CRLF",)
+        Severity.ERROR,
+        "carriage-return",
+        summary,
+        subject,
+        notes=("save the file with LF or CRLF",),
+        grade=Grade.DAMAGE,
     )
 
 
@@ -81,6 +96,7 @@ def unterminated_quote(subject: Span) -> Diagnostic:
         label="opened here",
         notes=("the words before the quote are kept, the rest of the line is dropped",),
         exit_class=ExitClass.QUOTE,
+        grade=Grade.MISREAD,
     )
 
 
@@ -189,6 +205,7 @@ def several_main_files(pattern: str, paths: list[str]) -> Diagnostic:
         f"{pattern} matches {len(paths)} files; all are read",
         notes=tuple(paths[:10]),
         exit_class=ExitClass.MULTIPLE_FILES,
+        loses=False,
     )
 
 

@@ -74,7 +74,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, ClassVar, Final
 
-from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, ExitClass, Severity, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, ExitClass, Grade, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.secret import HIDDEN, Secret
 
@@ -133,7 +133,6 @@ class BadValue(ValueError):
       `Diagnostic.is_loss` decides.
     - `intended` is the value that the author evidently meant, such as 5 for `5;`. If the keyword has that
       value anyway, nothing is lost.
-    - `is_readable` says that the value is well formed, and only beyond a limit.
     """
 
     def __init__(
@@ -148,10 +147,8 @@ class BadValue(ValueError):
         notes: tuple[str, ...] = (),
         intended: Any = UNSET,
         loses: bool | None = None,
-        is_readable: bool = False,
     ) -> None:
         super().__init__(summary)
-        self.is_readable = is_readable
         self.intended = intended
         self.loses = loses
         self.summary = summary
@@ -264,7 +261,9 @@ class SecretKind(Kind):
             elif bad.word > 1 and len(line.words) > 2:
                 summary += ": a text with blanks needs double quotes"
             used = Secret(bad.used) if isinstance(bad.used, str) else UNSET
-            raise BadValue(summary, expected=bad.expected, word=bad.word, code=bad.code, used=used) from None
+            raise BadValue(
+                summary, expected=bad.expected, word=bad.word, code=bad.code, used=used, loses=bad.loses
+            ) from None
         return Secret(value) if isinstance(value, str) else value
 
     def write(self, value: Any) -> str:
@@ -446,6 +445,7 @@ class Draft:
         at: Span | None = None,
         keyword: str = "",
         drops_block: bool = False,
+        grade: Grade = Grade.USELESS,
     ) -> None:
         """Add a diagnostic `at` a line, at the line that set `field`, or at the block's own line.
 
@@ -468,6 +468,7 @@ class Draft:
                 keyword=keyword,
                 may_recur=may_recur,
                 drops_block=drops_block,
+                grade=grade,
             )
         )
 
@@ -477,8 +478,10 @@ class Draft:
         summary: str,
         *notes: str,
         field: str = "",
+        loses: bool | None = None,
         may_recur: bool = False,
         drops_block: bool = False,
+        grade: Grade = Grade.USELESS,
     ) -> None:
         """Add a warning that keepalived does not have, so that `-t` does not count it."""
         self.report(
@@ -488,13 +491,17 @@ class Draft:
             field=field,
             severity=Severity.WARNING,
             exit_class=None,
+            loses=loses,
             may_recur=may_recur,
             drops_block=drops_block,
+            grade=grade,
         )
 
-    def refuse(self, code: str, summary: str, *notes: str, field: str = "") -> None:
+    def refuse(
+        self, code: str, summary: str, *notes: str, field: str = "", loses: bool | None = None
+    ) -> None:
         """Report an error and drop the block."""
-        self.report(code, summary, *notes, field=field, drops_block=True)
+        self.report(code, summary, *notes, field=field, loses=loses, drops_block=True, grade=Grade.MISREAD)
         self.refused = True
 
     def is_second(self, name: str) -> bool:

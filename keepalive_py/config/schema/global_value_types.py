@@ -109,7 +109,9 @@ class OptionalWord(Kind):
             return self.default
         if self.limit and len(text) > self.limit:
             cut = text[: self.limit]
-            raise BadValue(f"`{text}` is longer than {self.limit} characters", code="too-long", used=cut)
+            raise BadValue(
+                f"`{text}` is longer than {self.limit} characters", code="too-long", used=cut, loses=False
+            )
         return text
 
     def write(self, value: str) -> str:

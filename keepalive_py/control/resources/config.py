@@ -1,7 +1,7 @@
 """`/v1/config…`: the running configuration, the effect of a reload, saved configurations.
 
-A saved configuration is a generation. A hold keeps a start from running an edit that was damaged, undone or
-rolled back (`daemon.reload.holds`).
+A saved configuration is a generation. A hold keeps a change that was undone from returning unasked
+ (`daemon.reload.holds`).
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py.control.http.caller import Role, Scope
-from keepalive_py.control.http.errors import bad_request, not_found
+from keepalive_py.control.http.errors import not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.readers import without_arguments
@@ -27,9 +27,8 @@ NUMBER: Final = Field(
 )
 CONFIRM: Final = Field(
     name="confirm",
-    doc="Reload in spite of the reasons for which the last reload was refused; any new reason still refuses "
-    "it. If no reload was refused, accept any configuration that the daemon could start with, even "
-    "one that has lost an allow list or has an edit that was rolled back.",
+    doc="Accept the reasons against these files that a refusal or a preview has shown. Any other reason "
+    "refuses the reload, which shows it.",
     type="boolean",
     default=False,
 )
@@ -50,16 +49,13 @@ ACCEPT: Final = Field(
 )
 KEEP_ROLLBACK: Final = Field(
     name="keep_rollback",
-    doc="Refuse the reload if it would apply files that an operator has rolled back. Without this field, a "
-    "reload ends the rollback and applies the files again, provided that none has changed since.",
+    doc="Has no effect: every reload keeps a rollback.",
     type="boolean",
     default=False,
 )
 KEEP_HOLDS: Final = Field(
     name="keep_holds",
-    doc="Refuse the reload after an edit was rolled back or undone, even if its files have changed since, "
-    "unless they equal the running configuration again. This keeps a program that edits the files from "
-    "applying the faulty edit along with its own. Not allowed with `trial_seconds`.",
+    doc="Has no effect: every reload keeps the holds.",
     type="boolean",
     default=False,
 )
@@ -112,27 +108,17 @@ async def apply(call: Call) -> Response:
     body = call.body
     configurations = call.host.config_state()
     if body["trial_seconds"] is not None:
-        if body["keep_holds"]:
-            raise bad_request("bad-value", "`keep_holds` is only for a reload without `trial_seconds`")
         return await configurations.try_files(
-            body["trial_seconds"],
-            confirm=body["confirm"],
-            accept=body["accept"],
-            keep_rollback=body["keep_rollback"],
+            body["trial_seconds"], confirm=body["confirm"], accept=body["accept"]
         )
-    return await configurations.apply(
-        confirm=body["confirm"],
-        keep_rollback=body["keep_rollback"],
-        keep_holds=body["keep_holds"],
-        unattended=body["unattended"],
-    )
+    return await configurations.apply(confirm=body["confirm"], unattended=body["unattended"])
 
 
 async def rollback(call: Call) -> Response:
     number = call.body["generation"]
     if await call.host.config_state().texts(number) is None:
         raise not_found("generation", str(number))
-    return await call.host.config_state().rollback(number)
+    return await call.host.config_state().rollback(number, confirm=call.body["confirm"])
 
 
 CONFIG: Final = (
@@ -171,7 +157,7 @@ CONFIG: Final = (
         method="GET",
         path="/v1/config/preview",
         summary="Return the changes that a reload would make now.",
-        answer="Changes, removed services, diagnostics, and whether it would be refused or held back.",
+        answer="Changes, removed services, diagnostics, the verdict, and the reasons of a refusal.",
         role=Role.READER,
         scope=Scope.NODE,
         query=(CANDIDATE,),
@@ -197,7 +183,7 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(NUMBER,),
+        body=(NUMBER, CONFIRM),
         handler=rollback,
         errors=(404,),
     ),

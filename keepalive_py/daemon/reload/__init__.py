@@ -1,14 +1,14 @@
 """Load a configuration, compare it with the running one, keep the older ones.
 
-A *hold* keeps an edit of the files from being loaded, for example because that edit was rolled back.
+A *hold* keeps a change that was undone from returning unasked.
 
 The main modules and their helpers:
 
 | module | purpose |
 |---|---|
-| `life_cycle` | serves the requests for reloads; `hold_rules` decides which holds count against a request |
+| `life_cycle` | serves the requests for reloads, with their trials and `holds` |
 | `loading` | reads a configuration; `host_lookups` looks for what it needs on this host |
-| `reload_checks` | decides whether a reload accepts the new configuration; `lenience` has the exceptions |
-| `reloader`, `history` | own the running configuration, and keep the older ones |
+| `reload_checks` | gives the verdict on a configuration, to reloads and starts alike |
+| `reloader`, `history` | own the running configuration, keep the older ones, and choose one at the start |
 | `file_watch` | asks for a reload when files change; `watch_delays` says when it has to wait |
 """

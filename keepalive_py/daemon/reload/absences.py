@@ -1,6 +1,6 @@
 """Finds lines whose absence in a new configuration would silently change what runs. Pure.
 
-`reload_checks` refuses a reload with one of these findings:
+`reload_checks` refuses a reload with one of these findings. The last two are damage:
 
 | absent | effect |
 |---|---|

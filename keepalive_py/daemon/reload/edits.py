@@ -1,12 +1,11 @@
 """Finds the edit between two snapshots of a configuration: the files that operators have changed.
 
-`holds` keeps failed edits from running again. It asks which of their files still have the same text.
+What the edit means is a matter of `config.differences`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from fnmatch import fnmatchcase
 from typing import Final
 
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -41,23 +40,9 @@ class WrittenFiles:
             if not is_bundled(path) and not is_pool_file(path, self._state_directory)
         }
 
-    def unchanged(self, edit: Edit) -> Edit:
-        """Return those files of an edit that still have the text which the edit gave them.
-
-        If the edit has deleted a file, the file counts only while the configuration still tries to include
-        it.
-        """
-        same = {path: digest for path, digest in edit.items() if self._digest(path) == digest}
-        return {path: digest for path, digest in same.items() if digest != ABSENT or self._is_included(path)}
-
-    def _is_included(self, path: str) -> bool:
-        """Tell whether the configuration has tried in vain to read the file, or has a pattern for it."""
-        capture = self._capture
-        return path in capture.problems or any(fnmatchcase(path, pattern) for pattern in capture.matches)
-
-    def lacking(self, edit: Edit) -> Edit:
-        """Return those files of an edit whose text in this snapshot differs from the edit's."""
-        return {path: digest for path, digest in edit.items() if self._digest(path) != digest}
+    def has(self, edit: Edit) -> bool:
+        """Tell whether each file of an edit has the text which the edit gave it."""
+        return all(self._digest(path) == digest for path, digest in edit.items())
 
     def _digest(self, path: str) -> str:
         if path in self.texts and path not in self._digests:

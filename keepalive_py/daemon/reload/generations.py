@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
-from keepalive_py.daemon.reload.kept_lists import NO_LISTS, KeptLists
+from keepalive_py.daemon.reload.earlier_lists import parse_kept_lists
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, renamed
@@ -90,10 +90,6 @@ class Generations:
             return None
         return self.directory.load(_numbered(TEXTS, number), lambda saved: _parse_texts(saved, generation))
 
-    def kept_lists(self, number: int) -> KeptLists:
-        """Return the allow lists with which a generation ran, although its texts had lost them."""
-        return self.directory.load(_numbered(TEXTS, number), _parse_kept_lists) or NO_LISTS
-
     def add(
         self,
         capture: ConfigSnapshot,
@@ -102,21 +98,18 @@ class Generations:
         servers: int,
         origin: str = "files",
         keep: int = 0,
-        lists: KeptLists = NO_LISTS,
     ) -> Generation | None:
         """Save a new generation and return it, or return None if it cannot be written.
 
         If the configuration differs from the newest generation only in its registered servers, return that
         generation instead. The oldest generations are removed, except the one with the number `keep`.
-        `lists` are its `kept_lists`.
         """
         newest = self.newest()
-        if newest is not None and self.is_same(newest, capture) and self.kept_lists(newest.number) == lists:
+        if newest is not None and self.is_same(newest, capture):
             return newest
         number = max(self._numbers(), default=0) + 1
         made = Generation(number, applied_at, capture.digest, services, servers, tuple(capture.texts), origin)
-        texts = capture.as_json() | ({"kept_lists": lists.as_json()} if lists.services else {})
-        if not self.directory.save(_numbered(TEXTS, number), texts):
+        if not self.directory.save(_numbered(TEXTS, number), capture.as_json()):
             return None
         if not self.directory.save(_numbered(DESCRIPTION, number), made.as_json()):
             return None
@@ -142,7 +135,7 @@ class Generations:
         # Only a configuration that was rendered from a template has `inputs`.
         if saved is None or (saved.inputs is None) != (capture.inputs is None):
             return False
-        return saved.digest_without_pools(state) == digest
+        return saved.digest_without_pools(state) == digest and saved.kept_lists == capture.kept_lists
 
     def _numbers(self) -> list[int]:
         names = (NAME.fullmatch(name) for name in self.directory.names(DIRECTORY))
@@ -163,12 +156,10 @@ def _numbered(file: Format, number: int) -> Format:
     return file.named(file.name.replace("N", str(number)))
 
 
-def _parse_kept_lists(saved: Json) -> KeptLists:
-    return KeptLists.from_json(saved["kept_lists"]) if "kept_lists" in saved else NO_LISTS
-
-
 def _parse_texts(saved: Json, generation: Generation) -> ConfigSnapshot:
     snapshot = ConfigSnapshot.from_json(saved)
     if snapshot.digest != generation.digest:
         raise ValueError("the texts do not have the digest of their generation")
+    if snapshot.kept_lists:
+        parse_kept_lists(snapshot.kept_lists)  # raises if they are damaged
     return snapshot

@@ -1,11 +1,15 @@
-"""Finds the IPv6 addresses of a configuration that the kernel would refuse. It only reads sysctls."""
+"""Finds the addresses of a configuration that this host cannot take. It only reads /proc."""
 
 from __future__ import annotations
 
+import contextlib
 import os
+import sys
 from collections.abc import Iterator
+from ipaddress import ip_address
 from typing import Final
 
+from keepalive_py.config.local_addresses import added_ranges, first_within
 from keepalive_py.config.model import Config
 from keepalive_py.config.references import Reference, ipv6_addresses
 from keepalive_py.net import Address
@@ -14,10 +18,12 @@ __all__ = ["address_references"]
 
 IPV4_SETTINGS: Final = "/proc/sys/net/ipv4/conf"
 IPV6_SETTINGS: Final = "/proc/sys/net/ipv6/conf"
+IPV4_ROUTES: Final = "/proc/thread-self/net/route"
+IPV6_ROUTES: Final = "/proc/thread-self/net/ipv6_route"
 
 
 def address_references(config: Config) -> Iterator[Reference]:
-    """Yield each address that the kernel could refuse, with the reason if it would."""
+    """Yield each address that the host may be unable to take, with the reason if it is."""
     lacks: dict[str, str] = {}  # by interface: why it has no IPv6, or ""
     for address, interface, user, where in ipv6_addresses(config):
         if interface not in lacks:
@@ -25,6 +31,23 @@ def address_references(config: Config) -> Iterator[Reference]:
         cause = lacks[interface] or _unfit_kind(address, interface)
         lack = f"cannot be added: {cause}" if cause else ""
         yield Reference("address", f"{address} on {interface}", user, where, lack)
+    ranges = added_ranges(config)
+    gateways = _gateways() if ranges else ()
+    for group, span in ranges:
+        gateway = first_within(span, gateways)
+        lack = f"includes {gateway}, which is a gateway of this host" if gateway else ""
+        yield Reference("range", str(span), f"local_address_group {group.name}", group.where, lack)
+
+
+def _gateways() -> set[Address]:
+    """Return the next hops of the host's routes. /proc has IPv4 addresses in the byte order of the host."""
+    packed = set()
+    with contextlib.suppress(OSError), open(IPV4_ROUTES, encoding="ascii", errors="replace") as routes:
+        next(routes, None)  # the titles of the columns
+        packed |= {int(line.split()[2], 16).to_bytes(4, sys.byteorder) for line in routes}
+    with contextlib.suppress(OSError), open(IPV6_ROUTES, encoding="ascii", errors="replace") as routes:
+        packed |= {bytes.fromhex(line.split()[4]) for line in routes}
+    return {ip_address(address) for address in packed if any(address)}
 
 
 def _lack_of_ipv6(interface: str) -> str:

@@ -16,7 +16,6 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Span
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.vrrp_trackers import tracked_name
-from keepalive_py.daemon.reload.kept_lists import KEPT_CODE, KEPT_REMEDY, KeptLists
 from keepalive_py.daemon.reload.loading import LEFT_OUT
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.diagnosis.config_checks import repaired_settings
@@ -55,7 +54,6 @@ class IgnoredSettings(Component):
             diagnostics += diagnostic.omitted or (diagnostic,)
         # `merged` joins the problems that differ only in location and evidence.
         self._problems = [*self._unsupported_keywords(config), *merged(_empty_blocks(config))]
-        self._problems += islice(_kept_lists(self._running.loaded.kept_lists), MAX_PROBLEMS)
         if identity.command_line():  # under another name, a reload asks before it takes the last peer
             self._problems += islice(_instances_without_peers(config), MAX_PROBLEMS)
         for kind, codes in KINDS.items():
@@ -83,12 +81,6 @@ class IgnoredSettings(Component):
                 yield Problem(
                     "not_implemented", what, _location(vs.where), f"it {support}", "remove the line"
                 )
-
-
-def _kept_lists(kept: KeptLists) -> Iterator[Problem]:
-    what = "the service keeps its last allow list, which the files have lost"
-    for service, last in kept.services.items():
-        yield Problem("access_list_kept", what, service, last.cause, KEPT_REMEDY, Severity.CRITICAL)
 
 
 def _instances_without_peers(config: Config) -> Iterator[Problem]:
@@ -128,11 +120,11 @@ def _empty_blocks(config: Config) -> Iterator[Problem]:
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
     """Tell whether a part of the file does not run as it is written, and no other problem says so.
 
-    Other problems cover the codes in KINDS, those in LEFT_OUT (such as a missing key file), kept allow
-    lists, and the mistakes that change where packets go (`repaired_settings`).
+    Other problems cover the codes in KINDS, those in LEFT_OUT (such as a missing key file), and the
+    mistakes that change where packets go (`repaired_settings`).
     """
     code = diagnostic.code
-    if code in LEFT_OUT or code == KEPT_CODE or any(code in codes for codes in KINDS.values()):
+    if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):
         return False
     return diagnostic.is_loss and not any(repaired_settings([diagnostic]))
 

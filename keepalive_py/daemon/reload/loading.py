@@ -24,6 +24,7 @@ A checkout is a directory that stands for /etc/keepalived, such as a clone of th
 from __future__ import annotations
 
 import dataclasses
+import json
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -32,18 +33,20 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.config.build import SIDE_FILE, Loaded, scripts_of
+from keepalive_py.config.build import SIDE_FILE, Loaded, language, scripts_of
 from keepalive_py.config.build import load as load_config
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
-from keepalive_py.config.language.source import Source, SourceProblem
+from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
 from keepalive_py.config.model import Config, GlobalDefs
+from keepalive_py.config.outline import Outline
 from keepalive_py.config.preprocess.includes import escaped
-from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
 from keepalive_py.config.references import Reference
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.checkout import adapt_to_checkout, with_programs_of
+from keepalive_py.daemon.reload.earlier_lists import with_kept_lists
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.daemon.reload.host_addresses import address_references
 from keepalive_py.daemon.reload.host_lookups import (
@@ -56,7 +59,6 @@ from keepalive_py.daemon.reload.host_lookups import (
     script_references,
     with_sender,
 )
-from keepalive_py.daemon.reload.kept_lists import NO_LISTS, KeptLists, last_lists
 from keepalive_py.daemon.reload.only_checks import only_checks
 from keepalive_py.notify.script_check import ScriptChecker
 from keepalive_py.notify.security import NO_SCRIPT, ScriptPolicy
@@ -66,7 +68,7 @@ from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, Snapsh
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem, exposure
 from keepalive_py.sources.paths import absolute_path
-from keepalive_py.sources.registered import TemplateInputs
+from keepalive_py.sources.registered import TemplateInputs, is_pool_file
 from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake, name_of
 from keepalive_py.system import disk
 from keepalive_py.system.options import state_path
@@ -120,7 +122,6 @@ class LoadedConfig:
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
     why: str = ""  # why another configuration than the files runs
 
-    kept_lists: KeptLists = NO_LISTS  # the allow lists that `config` has although the texts have lost them
     lacks_main_file: bool = False  # the main file is missing, or the template, or its values
     lacks_interface: bool = False  # an interface of VRRP is missing
     known: KnownBlocks | None = None  # a cache of parsed virtual servers, for the next reading
@@ -168,33 +169,6 @@ class LoadedConfig:
     def exit_status_at_start(self) -> int:
         """The exit status if the configuration cannot run: 6 if a file is missing, else 2."""
         return EXIT_CONFIG if self.files and not self.lacks_a_file else EXIT_NO_CONFIG
-
-    def lists_lost_since(self, before: LoadedConfig) -> KeptLists:
-        """Return the allow lists that were in force with `before`, and that an accident has taken away."""
-        if self.config is None or before.config is None:
-            return NO_LISTS
-        last = last_lists(before.config, before.capture, before.kept_lists, self.config)
-        return last.lost_in(self.config, self.capture, self.diagnostics)
-
-    def keeping(self, lists: KeptLists) -> LoadedConfig:
-        """Return this configuration with those of the lists that its texts still lack by accident."""
-        if self.config is None:
-            return self
-        lists = lists.lost_in(self.config, self.capture, self.diagnostics)
-        if not lists.services:
-            return self
-        unvetted = self.unvetted
-        if unvetted is not None and unvetted.config is not None:
-            diagnostics = lists.reworded(unvetted.diagnostics, unvetted.config)
-            config = lists.added_to(unvetted.config)
-            unvetted = dataclasses.replace(unvetted, config=config, diagnostics=diagnostics)
-        return dataclasses.replace(
-            self,
-            config=lists.added_to(self.config),
-            diagnostics=lists.reworded(self.diagnostics, self.config),
-            unvetted=unvetted,
-            kept_lists=lists,
-        )
 
 
 class StallReportingSource:
@@ -286,8 +260,31 @@ def _read_saved(
     warnings = [list(mistake) for mistake in saved.warnings]
     restored = (TemplateError(*mistake).warning() for mistake in saved.warnings)
     loaded = dataclasses.replace(loaded, diagnostics=(*restored, *loaded.diagnostics))
+    if saved.kept_lists and loaded.config is not None:
+        loaded = dataclasses.replace(loaded, config=with_kept_lists(loaded.config, saved.kept_lists))
     snapshot = recorder.capture(saved.main, saved.extra, saved.inputs)
-    return loaded, dataclasses.replace(snapshot, warnings=warnings)
+    return loaded, dataclasses.replace(snapshot, warnings=warnings, kept_lists=saved.kept_lists)
+
+
+def outline_of(capture: ConfigSnapshot, config_id: str | None, state_directory: str = "") -> Outline:
+    """Return the outline of a snapshot. It takes about as long as parsing without a cache.
+
+    With `state_directory`, an include of registered servers counts as one line, whoever has registered.
+    """
+    pools = [pattern for pattern in capture.matches if is_pool_file(pattern, state_directory)]
+    names = {pool: pool.translate(str.maketrans("*?[]", "____")) for pool in pools}
+    stand_ins = {name: b"include_of_pool " + os.fsencode(os.path.basename(name)) for name in names.values()}
+    matches = {**capture.matches, **{pool: (name,) for pool, name in names.items()}}
+    source = SnapshotSource(
+        dataclasses.replace(capture, texts={**capture.texts, **stand_ins}, matches=matches)
+    )
+    node = node_of(Options(config_id=config_id))
+    reading = ReadOptions(config_id=node, environment=dict(os.environ), directory=os.getcwd())
+    side = join(directory_of(capture.main), SIDE_FILE) if capture.extra is None else capture.extra
+    pool_texts = capture.inputs.pools.values() if capture.inputs else ()
+    registered = {f"{each['address']} {each['port']}" for text in pool_texts for each in json.loads(text)}
+    files = (LineReader(path, source, reading) for path in (capture.main, side) if path)
+    return Outline(files, language(REGISTRY).top, registered)
 
 
 def read(options: Options, known: KnownBlocks | None = None) -> Loaded:
@@ -498,7 +495,6 @@ def vet_again(before: LoadedConfig) -> LoadedConfig:
         "generation",
         "instead_of",
         "why",
-        "kept_lists",
     )
     return dataclasses.replace(after, **{name: getattr(before, name) for name in unchanged_fields})
 

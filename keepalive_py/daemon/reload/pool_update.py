@@ -118,7 +118,6 @@ class PoolUpdate:
             return _Attempt()
         # `known` caches the parsed virtual servers, so that the unchanged ones are not parsed again.
         loaded = self._load_config(self._options, capture, running.known or KnownBlocks())
-        loaded = loaded.keeping(running.kept_lists)
         # `--max-removals` guards against mistakes in an edit, and does not apply to registered servers.
         if why := validate_reload(replace(self._options, max_removals=None), running, loaded).refusal:
             return _Attempt(refusal=why)

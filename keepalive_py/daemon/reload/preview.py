@@ -27,6 +27,7 @@ def describe(running: LoadedConfig | None, new: LoadedConfig, verdict: Validatio
         "files": list(map(absolute_path, new.files)),
         "diagnostics": [as_json(diagnostic) for diagnostic in new.diagnostics[:MAX_SHOWN]],
         "warnings": new_warnings(running, new)[:MAX_SHOWN],
+        "verdict": verdict.verdict,
         # A reload that only removes too much is shown as waiting for a confirmation, and not as refused.
         "refused": None if verdict.pending else verdict.refusal or None,
         "remedy": verdict.remedy,

@@ -198,6 +198,8 @@ class Host:
             elif way == "rollout":
                 await self._control("cluster config put")
             elif way == "reload" and configuration.needs_confirmation:
+                with contextlib.suppress(RuntimeError):  # its refusal shows what the confirmation accepts
+                    await self._control("reload --preview")
                 await self._control("reload --confirm")
             else:
                 os.kill(self.pid, upgrade.SIGNAL if way == "upgrade" else signal.SIGHUP)

@@ -83,5 +83,6 @@ def _reload_all(site: Site, change: Change, *, is_undo: bool) -> None:
     for number in NODES:
         site.write(number, change.before if is_undo else change.after)
     with ThreadPoolExecutor(len(NODES)) as operators:
-        for result in operators.map(lambda number: site.ctl(number, "reload"), NODES):
+        list(operators.map(lambda number: site.ctl(number, "reload", "--preview"), NODES))  # not published
+        for result in operators.map(lambda number: site.ctl(number, "reload", "--confirm"), NODES):
             result.check_returncode()

@@ -109,7 +109,8 @@ def roll_out_a_mistake(turn):
 def roll_back(turn):
     generation = turn.site.status(turn.n)["configuration"]["generation"]
     turn.node.write(SHARED, turn.site.shared_file().replace("weight ", "weight 1"))
-    turn.ctl("reload")
+    turn.ctl("reload", expected=1)  # the text is not published
+    turn.ctl("reload --confirm")
     turn.ctl(f"config rollback {generation}")
     assert turn.site.kernel_services(turn.n) == turn.site.services()
     turn.node.write(SHARED, turn.site.shared_file())

@@ -262,7 +262,6 @@ def test_a_script_that_appears_is_noticed(daemon: Kept, tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_trial_fails_if_the_watch_has_applied_the_change(daemon):
     daemon.begin("--watch")
-    assert daemon.ctl("reload", "--trial", "0")[0] == 0
     daemon.config.write_text(THREE + service(4))
     until(lambda: daemon.status()["generation"] == 2, "the edit is applied")
     assert daemon.ctl("reload", "--trial", "0")[0] == 1
@@ -292,10 +291,10 @@ def test_all_commands_give_one_verdict(daemon, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_confirmation_accepts_what_a_start_would_run_and_counts_once(daemon):
+def test_a_confirmation_accepts_what_it_has_shown_and_counts_once(daemon):
     daemon.begin()
     daemon.config.write_text(THREE + "include absent.conf\n")
-    assert daemon.ctl("reload", "--confirm")[0] == 0
+    assert [daemon.ctl("reload", "--confirm")[0] for _ in range(2)] == [1, 0]
     daemon.config.write_text(THREE + "includea other.conf\n")
     assert daemon.ctl("reload", "--confirm")[0] == 1
     daemon.config.write_text(THREE + "include other.conf\n")
@@ -361,9 +360,10 @@ def test_a_refusal_lists_every_reason_and_a_confirmation_accepts_no_other(daemon
 
 
 @pytest.mark.slow
-def test_a_confirmation_without_a_refusal_prints_all_that_it_waives(daemon):
+def test_a_confirmation_after_a_preview_prints_all_that_it_waives(daemon):
     daemon.begin()
     daemon.config.write_text(service(1) + "include absent.conf\n")
+    assert daemon.ctl("reload", "--preview")[0] == 1
     status, text = daemon.ctl("reload", "--confirm")
     accepted = [line for line in text.splitlines() if line.startswith("accepted: ")]
     assert (status, len(accepted)) == (0, 2)

@@ -8,7 +8,7 @@ from lab.life_cycle_simulation import simulate
 from keepalive_py.cluster.rollout import Rollout
 from keepalive_py.cluster.trials import Trials
 from keepalive_py.control.reloads import VersionOrigin
-from keepalive_py.daemon.reload import life_cycle
+from keepalive_py.daemon.reload import reload_checks
 from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.shared_text import SharedText
@@ -26,8 +26,8 @@ def test_no_history_has_a_violation(seed):
     ("owner", "safeguard", "without", "invariant"),
     [
         (Holds, "load", lambda _: None, "held:"),
-        (LifeCycle, "hold_reasons", lambda *_: [], "held:"),
-        (life_cycle, "is_damaged", lambda *_: False, "held:"),
+        (LifeCycle, "_reasons_of_holds", AsyncMock(return_value=[]), "held:"),
+        (reload_checks, "harmful_losses", lambda *_: (), "held:"),
         (SharedText, "load", lambda _, files: files, "held:"),
         (Trials, "_back_up_unpublished_edit", AsyncMock(), "lost:"),
         (Rollout, "_origin_of", lambda *_: VersionOrigin.NEW, "undo:"),

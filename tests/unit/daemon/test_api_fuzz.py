@@ -117,17 +117,13 @@ class OneConfiguration:
     async def preview(self, candidate="") -> dict[str, Any]:
         return {}
 
-    async def apply(
-        self, *, confirm: bool, keep_rollback: bool, keep_holds: bool, unattended: bool
-    ) -> dict[str, Any]:
+    async def apply(self, *, confirm: bool, unattended: bool) -> dict[str, Any]:
         return {}
 
-    async def try_files(
-        self, seconds: float, *, confirm: bool, accept: bool, keep_rollback: bool
-    ) -> dict[str, Any]:
+    async def try_files(self, seconds: float, *, confirm: bool, accept: bool) -> dict[str, Any]:
         return {}
 
-    async def rollback(self, number: int) -> dict[str, Any]:
+    async def rollback(self, number: int, *, confirm: bool) -> dict[str, Any]:
         return {}
 
 

@@ -1,10 +1,18 @@
-"""Which refused texts a start holds back, and which it runs as keepalived does."""
+"""Which refused texts are damaged, and which it runs as keepalived does."""
+
+import sys
+from ipaddress import ip_address
 
 import pytest
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import is_damaged, validate_reload
+from keepalive_py.daemon.reload.reload_checks import new_warnings, validate_reload
+
+
+def is_damaged(options, running, files):
+    return validate_reload(options, running, files).verdict == "damaged"
+
 
 MAIN = """include conf.d/*.conf
 include lists.conf
@@ -38,7 +46,12 @@ SHOP = """virtual_server 192.0.2.10 80 {
  }
 }
 """
-BLOG = "virtual_server 192.0.2.11 80 {\n lb_kind NAT\n protocol TCP\n real_server 10.0.0.3 80 {\n }\n}\n"
+BLOG = "virtual_server 192.0.2.11 80 {\n name blog\n lb_kind NAT\n protocol TCP\n"
+BLOG += " real_server 10.0.0.3 80 {\n }\n}\n"
+NEW = BLOG.replace("192.0.2.11", "192.0.2.12").replace("blog", "new")
+INSTANCE = MAIN[MAIN.index("vrrp_instance") :].replace("192.0.2.10", "192.0.2.20")
+LOCAL = "local_address_group own {\n 10.0.0.50-57 lo\n}\n"
+LOCAL += NEW.replace("NAT", "FNAT\n laddr_group_name own")
 FILES = {"main.conf": MAIN, "lists.conf": LISTS, "conf.d/shop.conf": SHOP, "conf.d/blog.conf": BLOG}
 
 
@@ -65,7 +78,6 @@ DAMAGED = {
     "a misspelt check": shop("HTTP_GET", "HTTP_CHECK"),
     "a check without its page": shop("   url {\n    path /\n   }\n", ""),
     "a server with an invalid address": shop("10.0.0.2 80", "10.0.0.256 80"),
-    "a server twice": shop("10.0.0.2 80", "10.0.0.1 80"),
     "a group that is not defined": shop("192.0.2.10 80", "group web"),
     "an instance without its id": main("virtual_router_id", "virtual_routr_id"),
     "an emptied allow list": {"lists.conf": LISTS.replace("10.7.0.0/16", "")},
@@ -73,21 +85,39 @@ DAMAGED = {
     "a blank file of lists": {"lists.conf": ""},
     "a deleted file of lists": {"lists.conf": None},
     "a misspelt attachment": shop("waddr_group_name", "wadr_group_name"),
-    "a misspelt attachment of a new list": {
-        "conf.d/blog.conf": BLOG.replace("TCP", "TCP\nwadr_group_name office")
+    "a misspelt attachment in a new service": {
+        "conf.d/new.conf": NEW.replace("TCP", "TCP\nwadr_group_name office")
     },
-    "a list's own keyword in place of its attachment": {
-        "conf.d/blog.conf": BLOG.replace("TCP", "TCP\nallow_address_group office")
+    "an attachment inside a new server": {
+        "conf.d/new.conf": NEW.replace("3 80 {", "3 80 {\nwaddr_group_name office")
     },
-    "an attachment inside a server": {
-        "conf.d/blog.conf": BLOG.replace("3 80 {", "3 80 {\nwaddr_group_name office")
-    },
-    "an emptied deny list beside a typo": {"lists.conf": LISTS.replace("10.7.0.9", ""), **TYPO},
+    "a misspelt name of a list": shop("daddr_group_name bots", "daddr_group_name bot"),
+    "a misspelt protocol": shop("protocol", "protocl"),
+    "a misspelt keyword that ran": shop("weight 3", "wieght 3"),
+    "a misspelt keyword with a new value": shop("weight 3", "wieght 4"),
+    "a keyword that is glued to its value": shop("weight 3", "weight3"),
+    "an invalid number that ran": shop("weight 3", "weight 1O"),
+    "a misspelt address of an instance": main("192.0.2.10", "192.0.2.1O"),
+    "a lost line break": shop("TCP\n waddr", "TCP waddr"),
+    "a misspelt new block before running lines": shop("weight 3", "weight 3\n TCP_CHEK {\n }"),
+    "a second name for a running service": {"conf.d/new.conf": BLOG.replace("name blog", "name wiki")},
+    "a second instance with a running id": {"conf.d/new.conf": INSTANCE.replace("pair", "copy")},
+    "local addresses that include a server": {"conf.d/new.conf": LOCAL.replace("50-57", "2-57")},
 }
 NOT_DAMAGED = {
     "a skipped line": TYPO,
     "a skipped line beside a secret": main("auth_pass", "colour blue\n auth_pass"),
-    "an invalid number": shop("weight 3", "weight 1O"),
+    "an emptied deny list beside a typo": {"lists.conf": LISTS.replace("10.7.0.9", ""), **TYPO},
+    "a removed attachment beside a typo": shop("waddr_group_name office", "delay_lop 5"),
+    "a new weight beside a typo": shop("weight 3", "weight 4\n inhibit_on_falure"),
+    "a misspelt repetition": shop("weight 3", "weight 3\n wieght 3"),
+    "a misread number that stays": shop("weight 3", "weight 3 4"),
+    "a server twice": shop("10.0.0.2 80", "10.0.0.1 80"),
+    "a new server of the other family": shop("10.0.0.2 80", "2001:db8::1 80"),
+    "a new check without its page": shop("weight 3", "weight 3\n HTTP_GET {\n }"),
+    "a misspelt new service": {"conf.d/new.conf": NEW.replace("virtual_server", "virtual_servre")},
+    "a misspelt check in a new service": {"conf.d/new.conf": NEW.replace("3 80 {", "3 80 {\nTCP_CHEK {\n}")},
+    "two names for a new service": {"conf.d/new.conf": NEW + NEW.replace("name new", "name other")},
     "an invalid address in a list of addresses": main("192.0.2.10", "192.0.2.10\n192.0.2.300"),
     "a missing account": shop("weight 3", "MISC_CHECK {\n misc_path /bin/true\n user nosuchuser\n }"),
     "an extension of a removed server": {
@@ -148,8 +178,37 @@ def test_an_include_that_is_not_read_is_damaged_only_if_it_has_a_text(edited, tm
     assert is_damaged(options, running, load(options)) == expected
 
 
-def test_a_blank_file_that_removes_too_much_is_damaged(edited):
-    assert is_damaged(*edited({"conf.d/blog.conf": ""}, max_removals=30))
+def test_local_addresses_must_not_include_a_gateway(edited, tmp_path, monkeypatch):
+    routes = tmp_path / "route"
+    monkeypatch.setattr("keepalive_py.daemon.reload.host_addresses.IPV4_ROUTES", routes)
+    for gateway, is_refused in (("10.0.0.49", False), ("10.0.0.57", True)):
+        number = int.from_bytes(ip_address(gateway).packed, sys.byteorder)
+        routes.write_text(f"Iface Destination Gateway\neth0 00000000 {number:08X}\n")
+        (tmp_path / "conf.d/new.conf").unlink(missing_ok=True)
+        verdict = validate_reload(*edited({"conf.d/new.conf": LOCAL}))
+        assert ("is a gateway" in verdict.refusal, bool(verdict.refusal)) == (is_refused, is_refused)
+    assert (verdict.is_tolerable, verdict.damage) == (False, ())
+
+
+@pytest.mark.parametrize(("pattern", "warns"), [(r"lag: \d", True), (r"a\.b", True), (r"\\d\n\x41", False)])
+def test_a_dropped_backslash_is_a_warning(edited, pattern, warns):
+    options, running, files = edited(shop("path /", f'path /\n regex "{pattern}"'))
+    assert validate_reload(options, running, files).verdict == "fine"
+    assert any("backslash" in line for line in new_warnings(running, files)) == warns
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("values", "expected"), [('{"word": "wieght"}', True), ('{"more": "delay_lop 1"}', False)]
+)
+def test_a_mistake_in_a_rendered_text_is_judged_like_any_other(tmp_path, values, expected):
+    line = "{{ word | default('weight') }} 3\n{{ more | default('alpha') }}\n"
+    (tmp_path / "main.j2").write_text("{# a\n b #}\n" * 3 + BLOG.replace("3 80 {\n", "3 80 {\n" + line))
+    (file := tmp_path / "values.json").write_text("{}")
+    options = Options(template=str(tmp_path / "main.j2"), values=str(file))
+    running = load(options)
+    file.write_text(values)
+    assert validate_reload(options, running, load(options)).verdict == ("damaged" if expected else "doubtful")
 
 
 def test_a_notify_script_may_arrive_after_the_file(edited):

@@ -16,7 +16,7 @@ from daemon_rig import config_of, virtual_server
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.daemon.overrides.store import OverrideStore
-from keepalive_py.daemon.reload.earlier_pin import pin_as_hold
+from keepalive_py.daemon.reload.earlier_holds import pin_as_hold
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned

@@ -8,7 +8,7 @@ from until import until
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import is_tolerable, validate_reload
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.testing import run_daemon
 
 PASSWORD = "authentication {;auth_type PASS;auth_pass api;}"
@@ -41,6 +41,12 @@ def group(*members):
 A, B = instance(), instance(name="B")
 LATE = "vrrp_script late {;script /not/yet;};"
 APPLIED = {
+    "a misspelt new keyword": (A, instance("priorty 150")),
+    "a misspelt new block": (A, A + B.replace("vrrp_instance", "vrrp_instanse")),
+    "a missing include": (A, A + "include /not/there.conf;"),
+    "a removed tracker": (TRACKER + instance(TRACKS), instance(TRACKS)),
+    "a server twice": (service(), service("};real_server 10.0.0.1 53 {")),
+    "a flag of another scheduler": (A, A + service(lines="lb_kind DR;protocol TCP;sh-fallback")),
     "a password with IPv6": (A, A + instance(PASSWORD, "B", address="2001:db8::1")),
     "a password with version 3": (instance(PASSWORD), instance(f"version 3;{PASSWORD}")),
     "the last peer leaves": (
@@ -61,13 +67,17 @@ APPLIED = {
     "another port with DR": (service(), service().replace("10.0.0.1 53", "10.0.0.1 54")),
 }
 REFUSED = {
-    "a misspelt keyword": (A, instance("priorty 150")),
+    "a misspelt keyword": (instance("priority 150"), instance("priorty 150")),
+    "a copied virtual_router_id": (A, A + B.replace("id 66", "id 65")),
+    "a keyword that has left its check": (
+        service(MISC.replace("true", "true;misc_dynamic")),
+        service(MISC + ";misc_dynamic"),
+    ),
     "a misspelt number": (A, instance("priority 15O")),
     "a misspelt address": (A, instance(address="192.0.2.300")),
-    "a misspelt block": (A, A + B.replace("vrrp_instance", "vrrp_instanse")),
+    "a misspelt block": (A + B, A + B.replace("vrrp_instance", "vrrp_instanse")),
     "a truncated file": (A + B, A + B[:-3]),
     "a blank file": (A, ";"),
-    "a missing include": (A, A + "include /not/there.conf;"),
     "no lb_kind": (service(), service(lines="protocol TCP")),
     "no protocol": (service(), service(lines="lb_kind DR")),
     "the interface of a running instance": (A, instance(interface="later0")),
@@ -80,12 +90,7 @@ REFUSED = {
     "a tracked interface": (A, instance("track_interface {;later0;}")),
     "the script of a tracker": (TRACKER + instance(TRACKS), LATE.replace("late", "app") + instance(TRACKS)),
     "the account of a tracker": (TRACKER + instance(TRACKS), SECURE + TRACKER + instance(TRACKS)),
-    "the block of a tracker": (TRACKER + instance(TRACKS), instance(TRACKS)),
     "the name of a tracker": (TRACKER + instance(TRACKS), TRACKER + instance("track_script {;ap;}")),
-    "a weight in a new group": (
-        TRACKER + instance(WEIGHTED) + B,
-        group("A", "B") + TRACKER + instance(WEIGHTED) + B,
-    ),
     "the file of a tracker": tuple(
         f"track_file f {{;file {path};}};" + instance("track_file {;f;}")
         for path in ("/dev/null", "/not/yet")
@@ -98,15 +103,12 @@ REFUSED = {
     ),
     "the port of a check": (service(TCP), service(TCP.replace("8080", "80800"))),
     "the status of a check": (service(HTTP), service(HTTP.replace("401", "4011"))),
-    "the tracker of a renamed instance": (
-        TRACKER + instance(TRACKS),
-        instance(TRACKS, name="B", address="192.0.2.65"),
-    ),
     "the family of a running address": (A, instance(address="2001:db8::1;192.0.2.65")),
     "a misplaced script_user": (USER + service(MISC), "script_user nobody;" + service(MISC)),
     "a misplaced user": (service(MISC.replace("true", "true;user nobody")), service(MISC + ";user nobody")),
     "misplaced script security": (USER + SECURE + A, USER + "enable_script_security;" + A),
-    "a misplaced access list": (service(), ALLOW + service("waddr_group_name office")),
+    "a misplaced access list": (A, A + ALLOW + service("waddr_group_name office")),
+    "a renamed tracker": (TRACKER + instance(TRACKS), TRACKER.replace("app", "ap") + instance(TRACKS)),
     "an emptied access list": tuple(
         lists + service(lines="lb_kind DR;protocol TCP;waddr_group_name office")
         for lists in (ALLOW, "allow_address_group office {;};")
@@ -138,7 +140,7 @@ def judge(path, before, after, **options):
     write(path, after)
     new = load(options)
     validation = validate_reload(options, running, new)
-    return validation.refusal, is_tolerable(options, running, new, validation)
+    return validation.refusal, validation.is_tolerable
 
 
 @pytest.mark.parametrize("edit", APPLIED)

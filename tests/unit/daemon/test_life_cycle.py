@@ -1,6 +1,8 @@
 """What a reload and the next start do with real files in each state."""
 
 import asyncio
+import json
+from argparse import Namespace
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
@@ -8,12 +10,14 @@ from unittest import mock
 import pytest
 from until import until
 
+from keepalive_py.cli.commands.daemon.reload import report_result
 from keepalive_py.config.reasons import LOADED_BY_WATCH, NOT_IN_EFFECT, Reason, ReasonKind
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.reloads import ReloadRequest, SharedFile, TrialResult, VersionOrigin
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload import history
 from keepalive_py.daemon.reload.history import load_at_start
-from keepalive_py.daemon.reload.life_cycle import EARLIER_EDIT, NO_CHANGE
+from keepalive_py.daemon.reload.life_cycle import NO_CHANGE
 from keepalive_py.daemon.trial.trial import NodeTrial
 from keepalive_py.problem import Severity
 from keepalive_py.system import log_setup, upgrade
@@ -21,7 +25,7 @@ from keepalive_py.testing import run_daemon
 
 FAILURE = TrialResult("clients fail", effects=(("quorum_lost", "shop"),))
 NEEDS_RESTART = "instance blue\n"
-DAMAGE = "virtual_servre 192.0.2.11 80 {\n}\n"
+DAMAGE = "}\n"
 
 
 def service(team, weight):
@@ -72,6 +76,10 @@ class Node:
     async def reload(self, confirm=False):
         return (await self.requests.apply(confirm=confirm))["state"]
 
+    async def confirm(self):
+        await self.requests.preview()
+        return await self.reload(confirm=True)
+
     def running(self):
         return weights(self.runtime.running.loaded)
 
@@ -107,15 +115,68 @@ async def rolled_back(node):
 
 
 @pytest.mark.slow
-async def test_a_start_holds_a_damaged_file_until_that_file_changes(node):
+async def test_a_start_finds_damage_whether_or_not_a_reload_has_seen_it(node):
     node.edit("blog", 2, DAMAGE)
-    assert node.at_start() == [2, 1]  # as keepalived does
-    assert (await node.reload(), node.at_start()) == ("refused", [1, 1])
-    assert node.holds() == [("damaged", ["team-blog.conf"])]
-    node.edit("shop", 3)
     assert node.at_start() == [1, 1]
-    node.edit("blog", 4, DAMAGE)
-    assert node.at_start() == [4, 3]
+    assert (await node.reload(), node.at_start()) == ("refused", [1, 1])
+    assert (node.holds(), node.runtime.history.holds.all) == ([("damaged", ["team-blog.conf"])], [])
+    node.edit("blog", 4)
+    assert node.at_start() == [4, 1]
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+async def test_only_an_unclean_end_makes_a_blank_main_file_damage(node, is_clean):
+    await node.runtime.history.note_run(has_stopped=is_clean)
+    node.main.write_text("")
+    assert node.at_start() == ([] if is_clean else [1, 1])
+    node.edit("blog", 2)
+    assert node.at_start() == []
+
+
+@pytest.mark.parametrize("is_clean", [True, False])
+async def test_the_limit_of_removals_binds_a_start_only_after_an_unclean_end(node, is_clean):
+    await node.runtime.history.note_run(has_stopped=is_clean)
+    (node.directory / "team-blog.conf").unlink()
+    options = replace(node.runtime.options, max_removals=10)
+    assert weights(load_at_start(options, read_only=True)) == ([1] if is_clean else [1, 1])
+
+
+@pytest.mark.parametrize("cause", ["machine", "config_id", "takeover"])
+async def test_a_first_start_runs_the_files(rolled_back, cause, monkeypatch):
+    options = rolled_back.runtime.options
+    replace(rolled_back.runtime.history.run, machine="one").save(rolled_back.runtime.state)
+    monkeypatch.setattr(history, "this_machine", lambda: "two" if cause == "machine" else "one")
+    monkeypatch.setattr(history, "is_under_takeover", lambda: cause == "takeover")
+    options = replace(options, config_id="clone") if cause == "config_id" else options
+    assert weights(load_at_start(options, read_only=True)) == [2, 1]
+    assert weights(load_at_start(options, read_only=True, is_upgrade=True)) == [1, 1]
+
+
+async def test_files_that_name_nothing_retire_the_node_despite_a_hold(node):
+    node.main.write_text("# retired\n")
+    await node.try_files(FAILURE)
+    assert (await node.reload(), node.at_start()) == ("failed", [])
+
+
+async def test_a_confirmation_accepts_only_what_a_caller_was_shown_for_these_files(node):
+    node.edit("blog", 2, "wrong\n")
+    await node.signal()
+    assert (await node.reload(confirm=True), node.running()) == ("refused", [1, 1])
+    node.edit("shop", 2)
+    assert (await node.reload(confirm=True), node.running()) == ("refused", [1, 1])
+    assert (await node.reload(confirm=True), node.running()) == ("accepted", [2, 2])
+    node.edit("shop", 3)
+    assert (await node.reload(confirm=True), node.running()) == ("accepted", [2, 3])
+
+
+async def test_a_rollback_to_a_failed_generation_needs_a_confirmation(node):
+    node.runtime.history.generations.kept = 10
+    node.edit("blog", 2)
+    await node.try_files(FAILURE)
+    assert "generation 2 has failed" in (await node.requests.rollback(2, confirm=True))["refused"]["why"]
+    assert (await node.requests.rollback(2))["refused"]
+    assert not (await node.requests.rollback(2, confirm=True))["refused"]
+    assert (node.running(), node.at_start()) == ([2, 1], [2, 1])
 
 
 @pytest.mark.slow
@@ -183,9 +244,9 @@ async def test_an_upgrade_asks_the_components_about_an_edit_that_no_reload_has_s
 
 
 @pytest.mark.slow
-async def test_an_upgrade_neither_applies_nor_holds_refused_files(node):
-    node.edit("blog", 2, DAMAGE)
-    assert "virtual_servre" in await node.runtime.upgrade_blocker()
+async def test_an_upgrade_does_not_apply_refused_files(node):
+    node.edit("blog", 2, "wrong\n")
+    assert "wrong" in await node.runtime.upgrade_blocker()
     assert (node.at_start(), node.at_start(is_upgrade=True)) == ([2, 1], [1, 1])
 
 
@@ -208,8 +269,8 @@ async def test_without_saved_generations_a_failed_edit_keeps_an_upgrade_out(node
 async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(rolled_back):
     node = rolled_back
     assert "an operator went back to generation 1" in await node.signal()
-    assert (await node.requests.apply(confirm=False, keep_rollback=True))["refused"]
-    assert (await node.try_files(TrialResult(), keep_rollback=True))["refused"]
+    assert (await node.requests.apply(confirm=False))["refused"]
+    assert (await node.try_files(TrialResult()))["refused"]
     node.edit("shop", 3)
     assert "team-blog.conf is held by a rollback" in await node.signal()
     assert (await node.reload(), node.running(), node.at_start()) == ("rolled_back", [1, 1], [1, 1])
@@ -218,9 +279,16 @@ async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(roll
 
 
 @pytest.mark.slow
-async def test_a_direct_reload_of_the_unchanged_files_returns_to_them(rolled_back):
-    await rolled_back.signal()
-    assert (await rolled_back.reload(), rolled_back.at_start()) == ("accepted", [2, 1])
+@pytest.mark.parametrize("edit", ["", "# a comment\n", service("shop", 5).replace(" 82 ", " 83 ")])
+async def test_no_other_edit_brings_back_what_was_undone(rolled_back, edit):
+    node = rolled_back
+    (node.directory / "team-blog.conf").write_text(
+        edit + service("blog", "02").replace("lb_algo", "lvs_sched")
+    )
+    assert "real_server 10.0.0.1 80: weight 1 -> 2" in await node.signal()
+    assert (await node.requests.preview())["verdict"] == "held"
+    assert (await node.try_files(TrialResult()))["refused"]
+    assert (await node.reload(), node.running(), node.at_start()) == ("rolled_back", [1, 1], [1, 1])
 
 
 @pytest.mark.slow
@@ -250,6 +318,17 @@ async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize(("comment", "end"), [("", [2, 1]), ("# another edit\n", [1, 1])])
+async def test_a_rollout_brings_back_only_the_very_version_that_was_rolled_back(rolled_back, comment, end):
+    rolled_back.edit("blog", 2, comment)
+    path = rolled_back.directory / "team-blog.conf"
+    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
+    rolled_back.verdicts.put_nowait(TrialResult())
+    await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
+    assert rolled_back.running() == end
+
+
+@pytest.mark.slow
 async def test_only_a_start_makes_a_hold_critical(rolled_back):
     def severities(runtime):
         return [each.severity for each in runtime.components.problems() if each.kind == "config_on_hold"]
@@ -259,25 +338,8 @@ async def test_only_a_start_makes_a_hold_critical(rolled_back):
     await rolled_back.runtime.life_cycle.recall()
     await rolled_back.signal()
     assert severities(rolled_back.runtime) == [Severity.CRITICAL]
-    await rolled_back.reload(confirm=True)
+    await rolled_back.confirm()
     assert severities(rolled_back.runtime) == []
-
-
-@pytest.mark.slow
-async def test_the_remedy_of_a_hold_fits_its_cause(rolled_back):
-    def remedy():
-        problems = rolled_back.runtime.components.problems()
-        return next(problem.remedy for problem in problems if problem.kind == "config_on_hold")
-
-    assert remedy().endswith("with unchanged files applies the edit again")
-    await rolled_back.reload()
-    assert rolled_back.running() == [2, 1]
-
-    rolled_back.edit("blog", 3)
-    await rolled_back.try_files(FAILURE)
-    rolled_back.runtime.running.replace(load_at_start(rolled_back.runtime.options))
-    await rolled_back.runtime.life_cycle.recall()
-    assert remedy() == "correct the files, and reload with --trial"
 
 
 @pytest.mark.slow
@@ -416,21 +478,16 @@ async def test_trials_wait_for_a_limited_time_and_in_a_limited_number(node, monk
 
 
 @pytest.mark.slow
-async def test_a_program_that_keeps_holds_does_not_apply_a_failed_edit_with_its_own(node):
+async def test_a_waiting_reload_does_not_apply_a_failed_edit_with_its_own(node):
     node.edit("blog", 2)
     trial = await node.begin_trial()
-    node.edit("blog", 2, "# an edit by the program\n")
-    reload = node.requests.submit(ReloadRequest(keeps_holds=True))
+    node.edit("blog", 2, "# an edit by a program\n")
+    reload = node.requests.submit(ReloadRequest())
     node.verdicts.put_nowait(FAILURE)
     await trial
     assert "has failed its trial" in (await reload.result()).failure
-    node.edit("blog", 2, DAMAGE)
-    await node.signal()
-    node.edit("blog", 2, "# repaired\n")
-    assert (await node.requests.apply(confirm=False, keep_holds=True))["refused"]
-    assert node.running() == [1, 1]
     node.edit("blog", 1)
-    assert (await node.requests.apply(confirm=False, keep_holds=True))["state"] == "accepted"
+    assert await node.reload() == "accepted"
 
 
 @pytest.mark.slow
@@ -464,13 +521,14 @@ async def test_a_rollback_takes_only_the_shared_file(node, mistake):
     node.edit("blog", 2, mistake)
     node.edit("shop", 3)
     assert await go_back(node.requests, node.directory / "team-shop.conf") == ""
-    assert (node.requests.status()["state"], node.running()) == ("edited", [1, 3])
+    state = "refused" if "{" in mistake else "edited"
+    assert (node.requests.status()["state"], node.running()) == (state, [1, 3])
 
 
 async def test_a_rollback_may_have_only_the_losses_that_it_had_here(node):
     node.runtime.history.generations.kept = 10
     node.edit("shop", 2, "wrong\n")
-    await node.reload(confirm=True)
+    await node.confirm()
     node.edit("shop", 3)
     await node.reload()
     node.edit("shop", 4, "wrong\n")
@@ -536,30 +594,30 @@ async def watched(node):
     """`--watch` has applied an edit of the blog's file. Its request is that of a signal."""
     reloader = node.runtime.reloader
     reloader.options = replace(reloader.options, watch=True)
-    trial = (await node.try_files(TrialResult()))["trial"]
-    assert (trial["state"], trial["unverified"]) == ("passed", [NO_CHANGE])
     node.edit("blog", 2)
     await node.signal()
     return node
 
 
 @pytest.mark.slow
-async def test_each_trial_of_an_edit_that_the_watch_has_applied_fails(watched):
+async def test_a_trial_does_not_begin_for_files_that_the_watch_applies(watched):
     for _ in range(2):
         status = await watched.requests.try_files(1, confirm=False)
-        assert status["trial"]["state"] == "failed"
-        assert "--watch" in status["trial"]["failure"]
-        assert (status["holds"], watched.running()) == ([], [2, 1])
-        await watched.signal()
+        assert (status["trial"]["state"], "--watch" in status["trial"]["failure"]) == ("failed", True)
+        assert (status["holds"], watched.running(), watched.accepted) == ([], [2, 1], [])
+        watched.edit("shop", 2)
 
 
-@pytest.mark.slow
-async def test_a_trial_that_comes_before_the_watch_counts(watched):
-    watched.edit("shop", 2)
-    trial = (await watched.try_files(TrialResult()))["trial"]
-    assert (trial["state"], trial["unverified"]) == ("passed", [EARLIER_EDIT])
-    await watched.signal()
-    assert (await watched.try_files(TrialResult()))["trial"]["state"] == "passed"
+async def test_a_trial_beside_the_watch_may_apply_what_the_watch_refuses(node):
+    node.edit("blog", 2)
+    await node.try_files(FAILURE)
+    node.runtime.reloader.options = replace(node.runtime.reloader.options, watch=True)
+    assert ((await node.try_files(TrialResult()))["state"], node.running()) == ("accepted", [2, 1])
+
+
+async def test_a_trial_says_that_it_has_tried_no_change(node):
+    trial = (await node.try_files(TrialResult()))["trial"]
+    assert (trial["state"], trial["unverified"]) == ("passed", [NO_CHANGE])
 
 
 @pytest.mark.slow
@@ -571,46 +629,60 @@ async def test_a_rollout_goes_on_to_a_node_that_can_try_what_the_watch_has_appli
     assert result == TrialResult(unverified=(LOADED_BY_WATCH,))
 
 
-async def test_the_hint_of_a_rollback_releases_a_file_that_is_right(node):
+@pytest.mark.parametrize(
+    ("blog", "shop", "is_applied"),
+    [
+        ((2, "lc"), 2, False),
+        ((2, "lc"), 1, True),  # one is reverted
+        ((2, "lc"), 3, False),  # altering one says nothing about the other file
+        ((3, "lc"), 2, False),
+        ((3, "lc"), 3, True),
+    ],
+)
+async def test_a_trial_applies_the_rest_of_a_rollback_after_a_correction(node, blog, shop, is_applied):
+    def edit_blog(weight, scheduler):
+        (node.directory / "team-blog.conf").write_text(service("blog", weight).replace("wrr", scheduler))
+
     node.runtime.history.generations.kept = 10
-    node.edit("blog", 2)
+    edit_blog(2, "lc")
     node.edit("shop", 2)
     await node.reload()
     await node.requests.rollback(1)
-    for mistake in ("", "wrong\n"):
-        node.edit("shop", 3, mistake)
-        remedy = (await node.requests.apply(confirm=False))["refused"]["remedy"]
-        assert "a new comment" in remedy
-        assert "--confirm" not in remedy
-    assert (await node.requests.preview())["reverted_files"] == []
-    node.edit("shop", 1)
-    assert (await node.requests.preview())["reverted_files"] == [str(node.directory / "team-shop.conf")]
-    node.edit("blog", 2, "# right\n")
-    assert (await node.signal(), node.running()) == ("", [2, 1])
+    edit_blog(*blog)
+    node.edit("shop", shop)
+    assert (await node.reload(), node.at_start()) == ("rolled_back", [1, 1])
+    await node.try_files(TrialResult())
+    assert node.running() == node.at_start() == ([blog[0], shop] if is_applied else [1, 1])
+    assert bool(node.holds()) != is_applied
 
 
-@pytest.mark.slow
-async def test_a_start_under_a_rollback_offers_no_confirmation(rolled_back):
-    rolled_back.runtime.running.replace(load_at_start(rolled_back.runtime.options))
-    await rolled_back.runtime.life_cycle.recall()
-    await rolled_back.signal()
-    assert not any("--confirm" in problem.remedy for problem in rolled_back.runtime.components.problems())
+async def test_an_undone_block_does_not_return_with_an_edit_inside_it(node):
+    new = node.directory / "team-new.conf"
+    new.write_text(service("shop", 7).replace(" 82 ", " 83 "))
+    await node.try_files(FAILURE)
+    new.write_text(new.read_text().replace("weight 7", "weight 8"))
+    assert "+ virtual_server 192.0.2.10 83 TCP" in await node.signal()
 
 
-@pytest.mark.slow
-async def test_a_hint_for_a_typo_says_which_held_edit_a_confirmation_brings_back(rolled_back):
-    rolled_back.edit("shop", 3, "wrong\n")
-    remedy = (await rolled_back.requests.preview())["remedy"]
-    assert "--confirm" in remedy
-    assert f"brings back the edit of {rolled_back.directory}/team-blog.conf" in remedy
+async def test_a_hold_of_an_earlier_release_gets_its_differences(rolled_back):
+    file = rolled_back.directory / "state/config/held.json"
+    saved = json.loads(file.read_text())
+    del saved["edits"][0]["differences"]
+    file.write_text(json.dumps(saved))
+    rolled_back.edit("blog", 2, "# a comment\n")
+    assert rolled_back.at_start() == [1, 1]
+    rolled_back.edit("blog", 3)
+    assert rolled_back.at_start() == [3, 1]
 
 
-@pytest.mark.slow
-async def test_a_program_is_told_what_its_confirmation_brings_back(rolled_back):
-    rolled_back.edit("blog", 2, "# an edit by the program\n")
-    remedy = (await rolled_back.requests.apply(confirm=False, keep_holds=True))["refused"]["remedy"]
-    assert "--confirm` would bring back" in remedy
-    assert (await rolled_back.reload(confirm=True), rolled_back.running()) == ("accepted", [2, 1])
+async def test_a_hold_shows_no_password(node):
+    instance = "vrrp_instance a {\ninterface lo\nvirtual_router_id 1\nauthentication {\nauth_pass %s\n}\n}\n"
+    node.edit("blog", 1, instance % "Xyzzy1")
+    await node.confirm()
+    node.edit("blog", 1, instance % "Xyzzy2")
+    await node.try_files(FAILURE)
+    refusal = await node.signal()
+    assert ("auth_pass" in refusal, "Xyzzy" in refusal) == (True, False)
 
 
 @pytest.mark.slow
@@ -618,6 +690,7 @@ async def test_a_reload_says_that_the_kernel_has_refused_a_step(node, monkeypatc
     monkeypatch.setattr(node.runtime.reloader, "apply", mock.AsyncMock(return_value="add 10.0.0.1:80: EPERM"))
     status = await node.requests.apply(confirm=False)
     assert status["warnings"] == [f"{NOT_IN_EFFECT}: the kernel has refused a step: add 10.0.0.1:80: EPERM"]
+    assert report_result(status, Namespace(trial=None, json=True)) == 1
 
 
 @pytest.mark.slow

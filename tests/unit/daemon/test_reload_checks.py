@@ -240,13 +240,9 @@ def test_the_side_file_may_go_unless_that_opens_a_service(read, tmp_path):
 def test_a_confirmation_overrules_a_loss_on_this_host_but_no_blocker(read):
     arguments = Options(), read(), read()
     assert validate_reload(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost")).refusal == "lost"
-    assert (
-        validate_reload(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost"), is_confirmed=True).refusal == ""
-    )
-    assert (
-        validate_reload(*arguments, reasons_of(ReasonKind.BLOCKER, "taken"), is_confirmed=True).refusal
-        == "taken"
-    )
+    for kind, refusal in ((ReasonKind.HOST_LOSS, ""), (ReasonKind.BLOCKER, "taken")):
+        reasons = reasons_of(kind, "taken")
+        assert validate_reload(*arguments, reasons).confirmed(reasons).refusal == refusal
 
 
 def test_a_refusal_has_the_reasons_of_every_sort(read, tmp_path):
@@ -264,5 +260,5 @@ def test_a_refusal_has_the_reasons_of_every_sort(read, tmp_path):
         assert words in verdict.refusal
     for hidden in verdict.reasons:
         shown = set(verdict.reasons) - {hidden}
-        assert validate_reload(*arguments, is_confirmed=True, shown=shown).refusal
-    assert not validate_reload(*arguments, is_confirmed=True, shown=verdict.reasons).refusal
+        assert verdict.confirmed(shown).refusal
+    assert not verdict.confirmed(verdict.reasons).refusal

@@ -5,7 +5,7 @@ import pytest
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import is_damaged, validate_reload
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 
 LIST = "allow_address_group office {\n 10.7.0.0/16\n}\n"
 ATTACHED = "waddr_group_name office"
@@ -39,36 +39,36 @@ def verdict(tmp_path):
             (tmp_path / "keepalived.conf").write_text(service(22) + main)
             (tmp_path / "keepalive_py.conf").write_text(LIST + side)
             loaded.append(load(options, known=loaded[0].known if loaded else KnownBlocks()))
-        refusal = validate_reload(options, *loaded).refusal
+        validation = validate_reload(options, *loaded)
+        refusal = validation.refusal
         if not refusal:
             return "applied"
         assert "matches no virtual server of the main file" in refusal
-        return "held" if is_damaged(options, *loaded) else "refused"
+        return "damaged" if validation.damage else "refused"
 
     return judge
 
 
 @pytest.mark.parametrize("defaults", ["", ALLOW_EMPTY])
 @pytest.mark.parametrize("name", EXTENSIONS)
-def test_a_first_line_that_changes_in_one_file_is_refused_and_held_only_for_a_list(verdict, name, defaults):
+def test_a_first_line_that_changes_in_one_file_is_damage(verdict, name, defaults):
     def files(main_port, side_port):
         return defaults + service(main_port), block(side_port, EXTENSIONS[name])
 
-    expected = "held" if "list" in name else "refused"
-    assert verdict(files(80, 80), files(81, 80)) == expected
-    assert verdict(files(80, 80), files(80, 81)) == expected
+    assert verdict(files(80, 80), files(81, 80)) == "damaged"
+    assert verdict(files(80, 80), files(80, 81)) == "damaged"
     assert verdict(files(80, 80), files(81, 81)) == "applied"
 
 
-def test_another_protocol_in_one_file_is_held(verdict):
+def test_another_protocol_in_one_file_is_damage(verdict):
     side = block(80, "protocol TCP", ATTACHED)
-    assert verdict((service(80), side), (service(80, protocol="UDP"), side)) == "held"
-    assert verdict((service(80), side), (service(80), side.replace("TCP", "UDP"))) == "held"
+    assert verdict((service(80), side), (service(80, protocol="UDP"), side)) == "damaged"
+    assert verdict((service(80), side), (service(80), side.replace("TCP", "UDP"))) == "damaged"
 
 
-def test_a_new_extension_with_a_typo_is_held(verdict):
-    assert verdict((service(80), ""), (service(80), block(8, ATTACHED))) == "held"
-    assert verdict((service(80), ""), (service(80), block(8, ATTACHED, SERVER))) == "held"
+def test_a_new_extension_with_a_typo_is_damage(verdict):
+    assert verdict((service(80), ""), (service(80), block(8, ATTACHED))) == "damaged"
+    assert verdict((service(80), ""), (service(80), block(8, ATTACHED, SERVER))) == "damaged"
 
 
 @pytest.mark.parametrize("name", ["a list", "a list for a protocol", "a list and a backup", "a setting"])
@@ -90,7 +90,7 @@ def test_an_address_that_moves_into_a_group_counts_as_added(verdict):
         return f"virtual_server_group g {{\n{lines}}}\n" + service(0).replace("192.0.2.10 0", "group g")
 
     side = block(80, ATTACHED)
-    assert verdict((service(80) + group(90), side), (group(90, 80), side)) == "held"
+    assert verdict((service(80) + group(90), side), (group(90, 80), side)) == "damaged"
 
 
 def test_a_whole_service_may_move_into_the_side_file_or_begin_there(verdict):

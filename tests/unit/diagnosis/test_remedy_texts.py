@@ -28,7 +28,6 @@ COMMAND = re.compile(
 CRITICAL = re.compile(r"CRITICAL|\b_?critical\(|self\._failed\(")
 # The kinds whose commands other tests than those of CASES run.
 ELSEWHERE = {
-    "access_list_kept": "lab/access_cases.py::test_a_restart_keeps_a_lost_allow_list_until_a_confirmation",
     "conntrack_full": "kernel/test_remedies_ipvs.py::test_the_command_for_a_full_conntrack_table_makes_room",
     "udp_dropped": "unit/dataplane/test_fullnat_kernel.py::test_problems_come_from_the_kernel_in_use",
 }
@@ -73,7 +72,6 @@ def test_each_critical_problem_with_a_command_has_a_case():
     assert {
         "forwarding_off",
         "no_tunnel",
-        "access_list_kept",
         "server_answers_arp",
     } <= kinds  # the search works
     tested = {case.kind for case in CASES.values()} | ELSEWHERE.keys()

@@ -170,37 +170,16 @@ async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_da
 
     commit(blog("weight 3"))  # leaves the shop as it was rolled back
     done = await asyncio.to_thread(run, DEPLOY, clone)
-    assert (done.returncode, "a new comment" in done.stderr) == (1, True), done
+    assert (done.returncode, "weight 1 -> 9" in done.stderr) == (1, True), done
     await expect(1, 1)
 
-    commit(shop("wieght 1"))  # a confirmation would meet the bad commit, to which the clone returns
-    done = await asyncio.to_thread(run, DEPLOY, clone)
-    status = await asyncio.to_thread(run, "keepalive-ctl", "status")
-    assert done.returncode == 1, done
-    assert "--confirm" not in done.stdout + done.stderr + status.stdout
+    commit(shop("wieght 1"))
+    assert await status_of(DEPLOY, clone) == 1
     await expect(1, 1)
 
     commit(shop("weight 1") | blog("weight 2"))
     assert await status_of(DEPLOY, clone) == 0
     await expect(1, 2)
-
-
-async def test_git_takes_the_revert_of_another_commit_for_no_correction(live_daemon, git):
-    origin, clone, control, commit, run = git
-    blog = SERVICE.replace("192.0.2.10", "192.0.2.11")
-    files = {"shop.conf": SERVICE % "weight 1", "blog.conf": blog % "weight 1"}
-    commit({"keepalived.conf": "include shop.conf\ninclude blog.conf\n", **files})
-    run("git", "clone", origin, clone).check_returncode()
-    options = Options(control=control, state_directory=str(clone.with_name("state")))
-    lb = await live_daemon(clone / "keepalived.conf", options=options)
-    commit({"shop.conf": SERVICE % "weight 9"})
-    commit({"shop.conf": SERVICE % "weight 9" + "# comment\n", "blog.conf": blog % "weight 2"})
-    for command in ((DEPLOY, clone), ("keepalive-ctl", "config", "rollback", "1")):
-        (await asyncio.to_thread(run, *command)).check_returncode()
-
-    commit({"blog.conf": files["blog.conf"]})
-    assert (await asyncio.to_thread(run, DEPLOY, clone)).returncode == 1
-    await lb.expect_service("TCP 192.0.2.10:80", {"10.0.0.11:80": 1})
 
 
 @pytest.mark.slow

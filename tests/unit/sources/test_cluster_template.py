@@ -6,7 +6,7 @@ import pytest
 
 from keepalive_py.cli import ctl
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.earlier_pin import PIN
+from keepalive_py.daemon.reload.earlier_holds import PIN
 from keepalive_py.daemon.reload.history import ConfigHistory, load_at_start
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.reload_checks import start_blocker, validate_reload

@@ -26,7 +26,7 @@ from keepalive_py.cluster.registered_pools import texts_of
 from keepalive_py.daemon.balancer import health_store
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
-from keepalive_py.daemon.reload.earlier_pin import PIN, parse_pin
+from keepalive_py.daemon.reload.earlier_holds import PIN, parse_pin
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.holds import Holds

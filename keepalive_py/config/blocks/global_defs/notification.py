@@ -102,7 +102,7 @@ def _recipients(head: None, lines: list[Any], report: Report) -> list[str] | Non
     """Join the words of all lines of the block, for `Lines`. None drops the block."""
     addresses = [address for words in lines for address in words]
     if not addresses:
-        report("empty-block", "notification_email has no addresses")
+        report("empty-block", "notification_email has no addresses", loses=False)
     return addresses or None
 
 

@@ -158,6 +158,7 @@ def check_authentication(draft: Draft) -> None:
             "state-with-ah",
             "state MASTER cannot be used with authentication AH: it is ignored",
             field="state",
+            loses=False,
         )
     if authentication.type is None or authentication.password is None:
         draft.values["authentication"] = None
@@ -181,12 +182,17 @@ def _check_hmac(draft: Draft) -> None:
     if authentication is not None and authentication.type is not None:
         values["authentication"] = None
         draft.report(
-            "two-authentications", "authentication has no effect with auth_hmac", field="authentication"
+            "two-authentications",
+            "authentication has no effect with auth_hmac",
+            field="authentication",
+            loses=False,
         )
     hmac = replace(hmac, keys=tuple(_usable_keys(hmac, block)))
     if values.get("strict_mode") and hmac.mode != "enforce":
         hmac = replace(hmac, mode="enforce")
-        draft.report("strict-hmac", "auth_hmac has the mode enforce with strict_mode", field="strict_mode")
+        draft.report(
+            "strict-hmac", "auth_hmac has the mode enforce with strict_mode", field="strict_mode", loses=False
+        )
     if not hmac.can_sign:
         block.report("no-active-key", hmac.missing_key, field="active_key")
     values["hmac"] = hmac if hmac.applies else None

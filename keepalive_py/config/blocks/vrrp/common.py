@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.tracking import BFD_LINES, TRACK_LINES, TrackedName
-from keepalive_py.config.language.diagnostics import Severity
+from keepalive_py.config.language.diagnostics import Grade, Severity
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.schema.declarations import Draft, OnDuplicate, OnMissingValue, keyword
 from keepalive_py.config.schema.value_types import Script, ScriptLine, Seconds, Switch
@@ -139,6 +139,7 @@ def finish_trackers(draft: Draft) -> None:
                 severity=Severity.WARNING,
                 # Whether a setting is lost. For a repeated line it is not: the object is tracked anyway.
                 loses=entry.name not in accepted,
+                grade=Grade.UNFIT,
             )
         if field in draft.values:
             draft.values[field] = list(accepted.values())

@@ -36,7 +36,7 @@ from keepalive_py.config.blocks.vrrp.peers import PeerLine, UnicastPeer
 from keepalive_py.config.blocks.vrrp.routes import RouteLine, VirtualRoute
 from keepalive_py.config.blocks.vrrp.rules import RuleLine, VirtualRule
 from keepalive_py.config.blocks.vrrp.tracking import list_of
-from keepalive_py.config.language.diagnostics import Severity, Span
+from keepalive_py.config.language.diagnostics import Grade, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import (
     BadValue,
@@ -575,13 +575,13 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
 def _report_missing_settings(draft: Draft) -> None:
     values = draft.values
     if not values.get("virtual_addresses") and not values.get("no_virtual_ipaddress"):
-        draft.report("no-vip", f"vrrp_instance {draft.head} has no virtual_ipaddress")
+        draft.report("no-vip", f"vrrp_instance {draft.head} has no virtual_ipaddress", loses=False)
     if "virtual_router_id" not in values:
         summary = f"vrrp_instance {draft.head} has no virtual_router_id: it does not run"
-        draft.report("no-vrid", summary, drops_block=True)
+        draft.report("no-vrid", summary, drops_block=True, grade=Grade.MISREAD)
     elif not values.get("interface") and not values.get("unicast_peers"):
         summary = f"vrrp_instance {draft.head} has no interface: it does not run"
-        draft.report("no-interface", summary, drops_block=True)
+        draft.report("no-interface", summary, drops_block=True, grade=Grade.MISREAD)
 
 
 def _set_family(draft: Draft) -> None:
@@ -602,7 +602,7 @@ def _set_family(draft: Draft) -> None:
             if family_of(entry.address) is not values["family"]:
                 draft.report(
                     "wrong-family", f"{entry.address} has another family than the instance: it is left out",
-                    FAMILY_ADVICE[name], field=name, at=entry.where,
+                    FAMILY_ADVICE[name], field=name, at=entry.where, grade=Grade.MISREAD,
                 )  # fmt: skip
         if name in values:
             values[name] = [entry for entry in values[name] if family_of(entry.address) is values["family"]]
@@ -615,7 +615,14 @@ def _drop_duplicates(draft: Draft) -> None:
         for entry in draft.values.get(name, ()):
             if first_lines.setdefault(entry.address, entry) is not entry:
                 text = f"{entry.address} is there twice: remove the second line, which is ignored"
-                draft.report("duplicate-address", text, field=name, severity=Severity.WARNING, at=entry.where)
+                draft.report(
+                    "duplicate-address",
+                    text,
+                    field=name,
+                    severity=Severity.WARNING,
+                    at=entry.where,
+                    loses=False,
+                )
         if first_lines:
             draft.values[name] = list(first_lines.values())
 
@@ -644,7 +651,7 @@ def _check_tracking(draft: Draft) -> None:
         draft.values["track_interface"] = others
         draft.report(
             "own-interface", "track_interface has the interface of the instance, which is tracked anyway",
-            field="track_interface", severity=Severity.WARNING,
+            field="track_interface", severity=Severity.WARNING, loses=False,
         )  # fmt: skip
 
 

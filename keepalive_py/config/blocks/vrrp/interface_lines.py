@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from keepalive_py.config.language.lines import LogicalLine
-from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue
+from keepalive_py.config.schema.declarations import UNSET, BadValue, Kind, MissingValue
 from keepalive_py.config.schema.value_types import UINT32, Integer, literal_address, words_of
 from keepalive_py.net import Address
 
@@ -170,5 +170,5 @@ def _group(words: Any, index: int) -> int:
 def _interface(text: str, index: int) -> str:
     if not 0 < len(text) <= 15:
         summary = f"`{text}` is not an interface name"
-        raise BadValue(summary, expected="1 to 15 characters", word=index, is_readable=bool(text))
+        raise BadValue(summary, expected="1 to 15 characters", word=index, intended=text or UNSET)
     return text

@@ -45,4 +45,6 @@ class SyncGroup(StateKeywords):
         join_blocks(draft, "members")
         finish_trackers(draft)
         if not draft.values.get("members"):
-            draft.refuse("empty-group", f"vrrp_sync_group {draft.head} has no instances: it is left out")
+            draft.refuse(
+                "empty-group", f"vrrp_sync_group {draft.head} has no instances: it is left out", loses=False
+            )

@@ -1,6 +1,7 @@
 """Which allow list a service has after a start with files that have lost it."""
 
 import contextlib
+import json
 import os
 from ipaddress import ip_address
 
@@ -39,9 +40,7 @@ ENTRIES_APART = {
 ACCIDENTS = {
     "an emptied list": (IN_MAIN, {MAIN: EMPTY + service(ATTACHED)}),
     "an emptied list with a new name": (IN_MAIN, {MAIN: (EMPTY + service(ATTACHED)).replace("office", "b")}),
-    "an emptied list with a new port": (IN_MAIN, {MAIN: EMPTY + service(ATTACHED, port=81)}),
     "a deleted side file": (IN_SIDE, {SIDE: None}),
-    "a deleted side file and a new port": (IN_SIDE, {MAIN: service(port=81), SIDE: None}),
     "a new port in the main file alone": (IN_SIDE, {MAIN: service(port=81)}),
     "a typo in the first line of the extension": (IN_SIDE, {SIDE: LIST + EXTENSION.replace(" 80 ", " 88 ")}),
     "a list that swallows the next block": (IN_SIDE, {SIDE: LIST.removesuffix("}\n") + EXTENSION}),
@@ -98,7 +97,7 @@ class Node:
             return self.state()
 
     def state(self):
-        problems = [each for each in self.runtime.components.problems() if each.kind == "access_list_kept"]
+        problems = [each for each in self.runtime.components.problems() if each.kind == "config_on_hold"]
         assert all(each.severity is Severity.CRITICAL for each in problems)
         return admitted(self.runtime.running.config), bool(problems)
 
@@ -128,22 +127,10 @@ async def test_every_start_keeps_the_list_until_it_returns(node, name):
     assert await node.restart(files) == (OFFICE, False)
     assert await node.restart(accident) == (OFFICE, True)
     assert await node.restart({}) == (OFFICE, True)
-    node.write({MAIN: (node.directory / MAIN).read_text() + service(port=90)})
     async with node.started():
-        assert (node.state(), len(node.runtime.running.config.virtual_servers)) == ((OFFICE, True), 2)
-        assert not any("denies nobody" in str(each) for each in node.runtime.components.problems())
+        assert await node.reload({})
         assert admitted(load_at_start(node.runtime.options, read_only=True, is_upgrade=True).config) == OFFICE
         assert (await node.reload(files), node.state()) == (None, (OFFICE, False))
-
-
-@pytest.mark.sampled
-@pytest.mark.parametrize("name", ACCIDENTS)
-async def test_a_reload_refuses_the_accident_and_holds_the_files(node, name):
-    files, accident = ACCIDENTS[name]
-    node.write(files)
-    async with node.started():
-        assert await node.reload(accident)
-        assert admitted(load_at_start(node.runtime.options, read_only=True).config) == OFFICE
 
 
 @pytest.mark.sampled
@@ -167,7 +154,7 @@ async def test_a_link_to_dev_null_takes_the_list_off(node):
     ("name", "removal"),
     [("an emptied list", {MAIN: EMPTY + service()}), ("a deleted side file", {SIDE: "#\n"})],
 )
-async def test_removing_the_keyword_ends_a_kept_list(node, name, removal):
+async def test_removing_the_keyword_ends_the_damage(node, name, removal):
     for files in ACCIDENTS[name]:
         await node.restart(files)
     assert await node.restart(removal) == (EVERYBODY, False)
@@ -180,51 +167,37 @@ async def test_one_accident_after_another_keeps_the_list(node):
 
 
 @pytest.mark.slow
-async def test_a_service_that_a_broken_list_has_closed_is_not_opened(node):
-    await node.restart({MAIN: LIST.replace("/16", "/61") + service(ATTACHED)})
-    assert await node.restart({MAIN: EMPTY + service(ATTACHED)}) == ([], True)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("name", ["an emptied list", "a deleted side file"])
-async def test_other_edits_go_on_and_only_a_confirmation_of_its_own_drops_the_list(node, name):
-    for files in ACCIDENTS[name]:
-        await node.restart(files)
-    main = (node.directory / MAIN).read_text()
-    async with node.started():
-        node.write({MAIN: main + service(port=90)})
-        assert (await node.requests.preview())["refused"] is None
-        assert (await node.reload({}), node.state()) == (None, (OFFICE, True))
-        assert "keeps its last allow list" in node.requests.status()["warnings"][0]
-
-        assert await node.reload({MAIN: main + "wrong\n"})
-        assert node.requests.status()["holds"] == []
-        assert (await node.reload({}, confirm=True), node.state()) == (None, (OFFICE, True))
-
-        assert await node.reload({MAIN: main + "wrong\nworse\n"})
-        refusal = await node.reload({MAIN: main}, confirm=True)
-        assert "without its access list" in refusal["remedy"]
-        clients = [] if name == "an emptied list" else EVERYBODY
-        assert (await node.reload({}, confirm=True), node.state()) == (None, (clients, False))
-    assert await node.restart({}) == (clients, False)
-
-
-@pytest.mark.slow
-async def test_a_confirmation_of_the_same_files_outlasts_a_restart(node):
-    for files in ACCIDENTS["an emptied list"]:
-        await node.restart(files)
-    async with node.started():
-        assert await node.reload({}, confirm=True) is None
-    assert await node.restart({}) == ([], False)
-
-
-@pytest.mark.slow
-async def test_a_hold_runs_the_generation_with_its_kept_list(node):
+async def test_a_confirmation_opens_the_service_and_outlasts_a_restart(node):
     for files in ACCIDENTS["a deleted side file"]:
         await node.restart(files)
     async with node.started():
-        assert await node.reload({MAIN: service() + "virtual_servre 192.0.2.11 80 {\n}\n"})
-    assert await node.restart({}) == (OFFICE, True)
+        assert "without its access list" in (await node.reload({}, confirm=True))["remedy"]
+        assert (await node.reload({}, confirm=True), node.state()) == (None, (EVERYBODY, False))
+    assert await node.restart({}) == (EVERYBODY, False)
+
+
+@pytest.mark.slow
+async def test_a_deny_list_is_not_lost_with_its_file(node):
+    denying = (LIST + EXTENSION).replace("allow_", "deny_").replace("waddr", "daddr")
+    assert await node.restart({MAIN: service(), SIDE: denying}) == (["others"], False)
+    assert await node.restart({SIDE: None}) == (["others"], True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("main", [service(), EMPTY + service(ATTACHED), service(ATTACHED)])
+async def test_a_list_that_an_earlier_release_has_kept_stays_until_the_files_have_one(node, main):
+    await node.restart({MAIN: main})
+    file = node.directory / "state/config/1.files.json"
+    kept = {
+        "lists": {"office (kept)": {"entries": [["10.7.0.0", "10.7.255.255"]], "files": []}},
+        "services": {
+            "virtual_server 192.0.2.10 80 TCP": {"names": ["office (kept)"], "files": [], "cause": ""}
+        },
+    }
+    file.write_text(json.dumps({**json.loads(file.read_text()), "kept_lists": kept}))
+    for edit in ({}, {MAIN: main + service(port=90)}):
+        assert await node.restart(edit) == (OFFICE, True)
+    assert await node.restart(IN_MAIN) == (OFFICE, False)
 
 
 @pytest.mark.slow
@@ -240,15 +213,6 @@ async def test_a_template_whose_values_lose_their_entries_keeps_the_list(node):
             assert admitted(lb.runtime.running.config) == OFFICE
 
 
-async def test_services_with_the_same_servers_each_keep_their_own_list_at_a_new_address(node):
-    main = service(port=80) + service(port=81)
-    await node.restart({MAIN: main, SIDE: LIST + EXTENSION.replace(" 80 ", " 81 ")})
-    node.write({MAIN: main.replace("192.0.2.10", "192.0.2.11")})
-    async with node.started():
-        services = node.runtime.running.config.virtual_servers
-        assert [(vs.endpoint.port, bool(vs.allow_list)) for vs in services] == [(80, False), (81, True)]
-
-
 @pytest.mark.parametrize("losing", ["inet", "inet6"])
 async def test_each_family_of_a_mark_keeps_its_own_list(node, losing):
     def marked(family, server):
@@ -260,5 +224,4 @@ async def test_each_family_of_a_mark_keeps_its_own_list(node, losing):
     node.write({f"acl/{losing}.a.conf": None})
     async with node.started():
         lists = [vs.allow_list for vs in node.runtime.running.config.virtual_servers]
-    kept, own = ("office (kept)",), ("office",)
-    assert lists == ([kept, own] if losing == "inet" else [own, kept])
+    assert lists == [("office",), ("office",)]

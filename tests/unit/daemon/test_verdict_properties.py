@@ -1,0 +1,148 @@
+"""Seeded edits, with and without a typo, given to every caller, also after crashes and undone changes.
+
+Each object that ran, and that the intended file still has, works as in the old file or in the intended one. A
+typo may only make a new setting miss its effect, and one that leaves a valid value, such as another
+port or interface, is exempt. A change that was undone never returns unasked.
+"""
+
+import random
+import sys
+from dataclasses import replace
+from unittest import mock
+
+import pytest
+from daemon_rig import config_of
+
+from keepalive_py.config.language.diagnostics import Grade
+from keepalive_py.config.tools.diff import ChangeKind, diff
+from keepalive_py.control.reloads import ReloadRequest, TrialResult
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.history import load_at_start
+from keepalive_py.daemon.reload.loading import load
+from keepalive_py.daemon.reload.reload_checks import validate_reload
+from keepalive_py.daemon.trial.trial import NodeTrial
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.testing import run_daemon
+
+OLD = """\
+allow_address_group office {;10.7.0.0/16;10.8.0.1;}
+virtual_server_group web {;192.0.2.20 80;192.0.2.21 80;}
+vrrp_script app {;TCP_CHECK {;connect_ip 127.0.0.1;connect_port 9;};interval 3;}
+vrrp_instance pair {;interface lo;virtual_router_id 7;priority 150;nopreempt;track_script {;app;}
+virtual_ipaddress {;192.0.2.10;192.0.2.11;};}
+virtual_server 192.0.2.10 80 {;name shop;lb_algo wrr;lb_kind DR;protocol TCP;delay_loop 5
+waddr_group_name office
+real_server 10.0.0.1 80 {;weight 3;HTTP_GET {;url {;path /up;status_code 204;};connect_timeout 2;};}
+real_server 10.0.0.2 80 {;TCP_CHECK {;connect_port 8080;};weight 2;};}
+virtual_server group web {;lb_algo rr;lb_kind NAT;protocol TCP;persistence_timeout 30;sorry_server 10.0.0.9 80
+real_server 10.0.0.3 80 {;inhibit_on_failure;};}
+""".replace(";", "\n")
+EDITS = [
+    (old.replace(";", "\n"), new.replace(";", "\n"))
+    for old, new in (
+        ("weight 3", "weight 4"),
+        ("lb_algo wrr", "lb_algo wlc"),
+        ("priority 150", "priority 120"),
+        ("delay_loop 5", "delay_loop 5;quorum 2"),
+        ("persistence_timeout 30;", ""),
+        ("10.8.0.1", "10.8.0.1;10.9.0.1"),
+        ("192.0.2.11;", ""),
+        ("connect_timeout 2", "connect_timeout 4;retry 5"),
+        ("real_server 10.0.0.3", "real_server 10.0.0.4 80 {;weight 2;};real_server 10.0.0.3"),
+        ("inhibit_on_failure", "TCP_CHECK {;connect_port 81;};inhibit_on_failure"),
+    )
+]
+FAULT = "connect_port 8080", "connect_port 8081"
+LENIENT = ReloadRequest(is_unattended=True)
+
+
+def with_typo(text, chance):
+    lines = text.splitlines()
+    number = chance.randrange(len(lines))
+    words = lines[number].split()
+    index = chance.randrange(len(words))
+    word = words[index]
+    at = chance.randrange(len(word))
+    words[index] = chance.choice(
+        (word[:at] + word[at + 1 :], word[:at] + "x" + word[at + 1 :], f"{word}O", f"{word} ms")
+    )
+    lines[number] = " ".join(words)
+    return "\n".join(lines) + "\n"
+
+
+def loaded(text):
+    return load(Options(), ConfigSnapshot("/k", None, {"/k": text.encode()}, {}, {"/k": ("/k",)}))
+
+
+def harm(config, intended):
+    """Return what differs from the old file, and is not meant to. What is new may miss its effect."""
+    old = config_of(OLD)
+    meant = set(diff(old, config_of(intended)))
+    return [
+        str(change)
+        for change in diff(old, config)
+        if change not in meant and change.kind is not ChangeKind.ADDED
+    ]
+
+
+@pytest.mark.slow
+def test_a_typo_that_a_start_applies_harms_nothing_that_ran():
+    running, verdicts = loaded(OLD), set()
+    for seed in range(600):
+        chance = random.Random(seed)
+        intended = OLD.replace(*chance.choice(EDITS))
+        assert validate_reload(Options(), running, loaded(intended)).verdict == "fine"
+        files = loaded(with_typo(intended, chance))
+        verdict = validate_reload(Options(), running, files).verdict
+        verdicts.add(verdict)
+        if verdict == "doubtful" and any(loss.grade is not Grade.USELESS for loss in files.losses):
+            assert harm(files.config, intended) == [], (seed, [loss.summary for loss in files.losses])
+    assert verdicts == {"fine", "doubtful", "damaged"}
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(30))
+async def test_every_caller_gets_the_same_verdict(seed, tmp_path, monkeypatch):
+    chance = random.Random(seed)
+    past = ("nothing", "rollback", "failed trial")[seed % 3]
+    file = tmp_path / "keepalived.conf"
+    file.write_text(OLD)
+    monkeypatch.setattr(sys, "argv", ["/usr/sbin/keepalived"])
+    monkeypatch.setattr(NodeTrial, "begin", mock.AsyncMock())
+    monkeypatch.setattr(NodeTrial, "watch", mock.AsyncMock(return_value=TrialResult("clients fail")))
+    async with run_daemon(file, sockets=False, options=Options(state_directory=f"{tmp_path}/state")) as lb:
+        runtime, requests = lb.runtime, lb.runtime.backend.config_state()
+        before = runtime.running.loaded.capture.digest
+        base = OLD if past == "nothing" else OLD.replace(*FAULT)
+        file.write_text(base)
+        if past == "rollback":
+            await requests.apply(confirm=False)
+            await requests.rollback(1)
+        elif past == "failed trial":
+            await requests.try_files(1, confirm=False)
+
+        intended = base.replace(*chance.choice(EDITS))
+        file.write_text(with_typo(intended, chance) if chance.random() < 0.6 else intended)
+        verdict = (await requests.preview())["verdict"]
+        if past != "nothing" and FAULT[1] + "\n" in file.read_text() and not load(runtime.options).losses:
+            assert verdict == "held"
+
+        for has_stopped in (True, False):
+            await runtime.history.note_run(has_stopped=has_stopped)
+            started = load_at_start(runtime.options, read_only=True)
+            assert (started.capture.digest != before) == (verdict in ("fine", "doubtful"))
+        for options, how in (
+            (replace(runtime.options, last_good=True), {}),
+            (runtime.options, {"is_upgrade": True}),
+        ):
+            assert (load_at_start(options, read_only=True, **how).capture.digest != before) == (
+                verdict == "fine"
+            )
+
+        for request in (ReloadRequest(), ReloadRequest(is_typed=True)):
+            assert bool((await requests.submit(request).result()).failure) == (verdict != "fine")
+        if (await requests.submit(LENIENT).result()).failure:
+            assert verdict != "fine"
+            assert runtime.running.loaded.capture.digest == before
+        else:
+            assert verdict in ("fine", "doubtful")
