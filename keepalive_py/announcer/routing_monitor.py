@@ -115,7 +115,7 @@ class RoutingMonitor:
         if self._last_poll_began < withdrawn_at:
             return Export(ExportState.PENDING)
         if not self._is_readable:
-            return Export(ExportState.NOT_VERIFIED, f"{self.name} does not answer")
+            return Export(ExportState.NOT_VERIFIED, f"{self.name} does not answer", is_unanswered=True)
         sessions = sorted(name for name, routes in self.exports.items() if address in routes)
         if sessions:
             return Export(ExportState.EXPORTED, f"{self.name} exports it to {', '.join(sessions)}")

@@ -24,7 +24,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Collection, Iterator
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any, Final
 
 from keepalive_py.announcer.adoption import reserved_addresses, served_addresses
@@ -202,7 +202,7 @@ class AnnouncerTask:
         export = self.routing.export_of(address, self.vips.policies[address].since)
         others = self.addresses.other_interfaces(address)
         if others and export.evidence:
-            return Export(export.state, f"{export.evidence}; {address} is also on {', '.join(others)}")
+            return replace(export, evidence=f"{export.evidence}; {address} is also on {', '.join(others)}")
         return export
 
     def _unverified_withdrawals(self) -> Iterator[Problem]:

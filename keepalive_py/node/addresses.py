@@ -42,6 +42,7 @@ class Export:
 
     state: ExportState
     evidence: str = ""
+    is_unanswered: bool = False  # NOT_VERIFIED, because the configured routing daemon cannot be asked
 
 
 @dataclass(frozen=True, slots=True)
