@@ -125,7 +125,8 @@ address add 10.2.0.1/24 dev left
 COMMANDS = (
     "status", "services", "servers", "checks", "why 127.0.0.1", "overrides", "events", "config status",
     "config history", "config show 1", "config check {config}", "config lint {config}",
-    "weight 127.0.0.11 3", "disable 127.0.0.11 --force", "enable 127.0.0.11",
+    "weight 127.0.0.11 3 --reason test", "disable 127.0.0.11 --force --reason test",
+    "enable 127.0.0.11 --reason test",
 )  # fmt: skip
 FULL_COMMANDS = ("table", "sessions", "local-addresses", "announcer status --state-directory {state}")
 CLUSTER_COMMANDS = ("vrrp", "version", "cluster status", "cluster config history")
@@ -233,7 +234,7 @@ class Observation:
                 "force": True,
             }
             self.ask("POST /v1/overrides", drain)
-            self.ask(f"DELETE /v1/overrides?{target}")
+            self.ask(f"DELETE /v1/overrides?{target}&reason=disk")
             self.ask("POST /v1/overrides", drain)
 
     def copy_stored(self):
