@@ -9,7 +9,7 @@ The node can make an instance give up its addresses in two ways:
 
 - A *yielding* instance is never master, for example during a drain.
 - An *unfit* instance is on a node that cannot forward traffic for its addresses. It is master only while no
-  fit node takes over.
+  fit node takes over. An instance also acts so before a drain, to find a successor: see `offering`.
 
 The daemon calls the methods of `Component`. `Node` holds the operator's drains, and in `fitness` the
 addresses that this node cannot forward. `Node` calls the methods of `AddressHolder`, such as `wake` when a
@@ -87,13 +87,16 @@ class InstanceView(NamedTuple):
     """One instance, as other components see it.
 
     `status` is the last one that the VRRP process has sent, and may lack fields. `unfit` says why the node
-    cannot forward for the instance, or is "".
+    cannot forward for the instance, or is "". `is_yielding`: it must not be master. `addresses` are all its
+    virtual addresses.
     """
 
     name: str
     status: Mapping[str, Any]
     is_drained: bool
     unfit: str
+    is_yielding: bool = False
+    addresses: Sequence[Address] = ()
 
 
 class VrrpComponent(Component):
@@ -130,6 +133,7 @@ class VrrpComponent(Component):
         self._has_all_services = True  # every virtual server is at an address of VRRP
         self._masters_from_keepalived: tuple[str, ...] = ()  # masters that were taken over from keepalived
         self._node = node
+        self._offering: list[Sequence[str]] = []  # the instances of each `offering` block
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
         self._status_request: asyncio.TimerHandle | None = None
 
@@ -219,21 +223,24 @@ class VrrpComponent(Component):
     def _configuration(self) -> messages.Configure:
         return messages.Configure(
             self._settings, yielding=self._yielding_instances(), values=self._trackers.values,
-            unfit=frozenset(self._unfit_instances()),
+            unfit=self._giving_way(),
         )  # fmt: skip
 
     def send_gratuitous(self, name: str) -> None:
         if self._supervisor is not None:
             self._supervisor.send(messages.SendGratuitous(name))
 
-    def listen_again(self) -> None:
-        """Have the instances in FAULT find out anew whether another node is master."""
-        if self._supervisor is not None:
-            self._supervisor.send(messages.ListenAgain())
-            self._request_status()
-        for name, status in self._instances.items():
-            if status.get("state") == "FAULT":
-                self._instances[name] = {**status, "other_master": None}
+    @contextlib.contextmanager
+    def offering(self, names: Sequence[str]) -> Iterator[None]:
+        """Let these instances act as unfit during the block: a master serves until a peer takes over."""
+        self._offering.append(names)
+        self.wake()
+        self._request_status()
+        try:
+            yield
+        finally:
+            self._offering.remove(names)
+            self.wake()
 
     def _rename(self, old_names: Mapping[str, str]) -> None:
         """Carry the state of renamed instances over to their new names. `old_names` maps new to old names."""
@@ -346,9 +353,7 @@ class VrrpComponent(Component):
 
     def wake(self) -> None:
         if self._supervisor is not None:
-            self._supervisor.send(
-                messages.YieldMastership(self._yielding_instances(), frozenset(self._unfit_instances()))
-            )
+            self._supervisor.send(messages.YieldMastership(self._yielding_instances(), self._giving_way()))
 
     def problems(self) -> Iterator[Problem]:
         if self._supervisor is not None:
@@ -357,9 +362,11 @@ class VrrpComponent(Component):
 
     def views(self) -> Iterator[InstanceView]:
         unfit = self._unfit_instances()
+        yielding = self._yielding_instances()
         for name, addresses in self._addresses_by_instance().items():
             status = self._with_script_failures(self._instances.get(name, {}))
-            yield InstanceView(name, status, self._is_drained(addresses), unfit.get(name, ""))
+            is_drained = self._is_drained(addresses)
+            yield InstanceView(name, status, is_drained, unfit.get(name, ""), name in yielding, addresses)
 
     def _with_script_failures(self, status: Mapping[str, Any]) -> Mapping[str, Any]:
         """Add to a status why its tracked scripts fail. They run here, so the VRRP process does not know."""
@@ -398,6 +405,9 @@ class VrrpComponent(Component):
             if reason:
                 yielding[name] = reason
         return yielding
+
+    def _giving_way(self) -> frozenset[str]:
+        return frozenset(self._unfit_instances()).union(*self._offering)
 
     def _unfit_instances(self) -> dict[str, str]:
         """Return the instances that a fit node should take over, each with the reason.
@@ -502,7 +512,7 @@ class VrrpComponent(Component):
             values=self._trackers.values,
             predecessor=predecessor,
             alarm=alarm,
-            unfit=frozenset(self._unfit_instances()),
+            unfit=self._giving_way(),
         )
         yield self._scripts
         yield messages.RequestStatus()

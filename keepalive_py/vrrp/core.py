@@ -58,10 +58,6 @@ class VrrpCore:
         elif isinstance(message, messages.YieldMastership):
             with log.attempt(STATES):
                 self.speaker.yield_mastership(message.reasons, message.unfit)
-        elif isinstance(message, messages.ListenAgain):
-            for listener in self.speaker.ports.values():
-                if listener.router.state is RouterState.FAULT:
-                    listener.restart_listening()
         elif isinstance(message, messages.SendGratuitous):
             # A port is a virtual router at run time. The speaker has one for each instance.
             port = self.speaker.ports.get(message.instance)

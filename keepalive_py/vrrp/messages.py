@@ -10,7 +10,7 @@ from keepalive_py.vrrp.process_settings import VrrpSettings
 from keepalive_py.vrrp.protocol.trackers import TrackedObject
 
 __all__ = [
-    "AdvertRefused", "Command", "Configure", "GoOn", "GroupChanged", "Heartbeat", "ListenAgain",
+    "AdvertRefused", "Command", "Configure", "GoOn", "GroupChanged", "Heartbeat",
     "LowerPriorityReceived", "PriorityChanged", "RequestStatus", "SendGratuitous", "SpareScripts",
     "StateChanged", "Status", "Stop", "Stopped", "TrackerValues", "YieldMastership",
 ]  # fmt: skip
@@ -107,19 +107,14 @@ class YieldMastership:
     """The complete list of the instances that should hand their addresses over to another node.
 
     - `reasons`: the instances that must not be master, each with the reason.
-    - `unfit`: the instances for whose addresses this node cannot forward. They hand over only to a node that
-      can.
+    - `unfit`: the instances for whose addresses this node cannot forward, or that are about to be drained.
+      They hand over only to a node that can serve.
 
     All other instances take part in elections as usual.
     """
 
     reasons: Mapping[str, str]
     unfit: frozenset[str] = frozenset()
-
-
-@dataclass(frozen=True, slots=True)
-class ListenAgain:
-    """Forget whether the instances in FAULT have heard another master, and find that out anew."""
 
 
 @dataclass(frozen=True, slots=True)
