@@ -146,10 +146,9 @@ class TeamBackend:
 
     async def list_overrides(self, request: Mapping[str, Any]) -> shapes.Overrides:
         selector = self._select(request["service"], request["server"])
-        requests = self._backend.override_requests(self._names)
         return {
             "persisted": self._balancer.overrides.is_persistent,
-            "overrides": await requests.describe(await self._backend.overrides_context(), selector),
+            "overrides": await self._backend.describe_overrides(selector, self._names),
             "addresses": [],
         }
 

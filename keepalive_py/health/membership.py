@@ -129,9 +129,8 @@ def assign_overrides(service: ServiceState, overrides: Overrides, wall: float) -
         override = overrides.of(service.vs, server.rs.endpoint)
         if override is not None or server.override is not None:
             # The grace is the time for which a drained server keeps its UDP flows.
-            server.set_override(
-                override, is_grace_over=override is not None and wall >= override.ends_flows_at
-            )
+            flows_end = overrides.flows_end(service.vs, server.rs.endpoint)
+            server.set_override(override, is_grace_over=override is not None and wall >= flows_end)
 
 
 def settle(service: ServiceState, now: float, reason: Reason) -> list[Event]:

@@ -159,11 +159,11 @@ class KeepalivePy(Daemon):
         return [*super().command(), "--control", str(self.control)]
 
     def drain(self) -> None:
-        """Drain the node.
+        """Drain the node, whether or not another takes over.
 
         Raises LabError. This uses the API, because starting keepalive-ctl would take longer.
         """
-        self._request("POST", "/v1/overrides", '{"action": "drain", "node": true}')
+        self._request("POST", "/v1/overrides", '{"action": "drain", "node": true, "force": true}')
 
     def undrain(self) -> None:
         self._request("DELETE", "/v1/overrides?node=true")

@@ -223,13 +223,14 @@ class SnmpComponent(Component):
         is_configured_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
         store = balancer.overrides
         before = list(store.overrides)
+        failure = None
         try:
             if is_configured_weight and present is not None and present.by == AUTHOR:
-                await requests.delete(request, AUTHOR)
+                await requests.delete({**request, "created_at": present.created_at}, AUTHOR)
             elif present is not None or not is_configured_weight:
                 await requests.create(request, AUTHOR)
         except ApiError as error:
-            raise KeepaliveError(error.message) from None
+            failure = KeepaliveError(error.message)
         changed = {override.key for override in set(before) ^ set(store.overrides)}
 
         async def undo() -> None:
@@ -244,6 +245,11 @@ class SnmpComponent(Component):
             if wanted:
                 await store.change(wanted, AUTHOR)
 
+        if (
+            failure is not None
+        ):  # a weight for a server that stays out has been set, but a failed SET must not
+            await undo()
+            raise failure
         return undo
 
     async def _set_priority(self, row: Instance, priority: int) -> None:
