@@ -6,11 +6,15 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.client.formats import pluralize
-from keepalive_py.client.override_lines import ending_commands, named_socket, override_target, summary
+from keepalive_py.client.override_lines import named_socket, override_target, summary
+from keepalive_py.control.ending_command import ending_commands
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import parse_address
 
 POLL_INTERVAL: Final = 0.5  # seconds
+FLOW_MOVE_TIME: Final = (
+    5.0  # seconds in which the nodes move the UDP flows that are left at the end of a wait
+)
 # The states in which a virtual address still has a route to this node.
 ANNOUNCED_STATES: Final = ("announced", "last_resort", "draining")
 NOT_VERIFIED: Final = "withdrawn on this node, not verified"
@@ -20,8 +24,8 @@ Row = dict[str, Any]
 class Progress(NamedTuple):
     """What remains of a drain.
 
-    `is_watched`: the daemon is still listening for a successor, and may end the drain. It does so for a
-    limited time, which the caller has to wait for even after its own timeout.
+    `is_watched`: a daemon that is not upgraded yet is still listening for a successor, and may end the drain.
+    It does so for a limited time, which the caller has to wait for even after its own timeout.
     """
 
     is_complete: bool
@@ -29,13 +33,18 @@ class Progress(NamedTuple):
     is_watched: bool = False
 
 
+def time_to_wait(seconds: float, created: Sequence[Row]) -> float:
+    """Return how long to poll. If the end of the wait moves UDP flows, their move still counts."""
+    return seconds + FLOW_MOVE_TIME if any(drain.get("flows_until") for drain in created) else seconds
+
+
 def progress_of(listing: Row, target: Row, created: Sequence[Row]) -> Progress:
     """Return what remains: the connections of a server, or the announcements of an address or of the node.
 
-    Raises KeepaliveError if the drain has ended.
+    Raises KeepaliveError if the drain has ended, or if its clients come through another node.
     """
     if target["server"]:
-        return _progress_of_servers(listing, created)
+        return _progress_of_servers(listing, created, is_local=bool(target.get("local")))
     # The drain of the whole node is listed with the address "".
     vip = "" if target["node"] else str(parse_address(target["vip"]))
     drains = [drain for drain in listing["addresses"] if drain["vip"] == vip]
@@ -45,30 +54,38 @@ def progress_of(listing: Row, target: Row, created: Sequence[Row]) -> Progress:
     return _progress_of_addresses(drains[0], successor)
 
 
-def _progress_of_servers(listing: Row, created: Sequence[Row]) -> Progress:
+def _progress_of_servers(listing: Row, created: Sequence[Row], *, is_local: bool) -> Progress:
     rows = listing["overrides"]
     present = {(row["service"], row["server"]): row for row in rows if row["action"] == "drain"}
-    count = 0
+    count = cut = 0
     for drain in created:
         row = present.get((drain["service"], drain["server"]))
         if row is None:
             raise KeepaliveError(f"{override_target(drain)} is no longer drained")
+        if row.get("mastered_elsewhere") and not is_local:
+            raise KeepaliveError(
+                f"{override_target(drain)} is drained on this node, but its clients come through the master "
+                f"of vrrp_instance {', '.join(row['mastered_elsewhere'])}\n"
+                "  hint: without etcd, run the command on each node, with --local"
+            )
+        cut += row.get("flows_cut", 0)
         remaining = row["remaining"]
         if remaining is None:
             return Progress(False, f"connections left: unknown ({row['obstacle']})")
         count += remaining
-    if not count:
-        return Progress(True, "no connections left")
     where = " on this node" if any(drain.get("cluster") for drain in created) else ""
+    if not count:
+        moved = f", after cutting {pluralize(cut, 'UDP flow')}{where}" if cut else ""
+        return Progress(True, f"no connections left{moved}")
     return Progress(False, f"{pluralize(count, 'connection')} left{where}")
 
 
 def _successor_of(created: Row, drains: list[Row], control: str) -> Row | None:
-    """Return the daemon's watch for another VRRP master, or None if the drain has never had one.
+    """Return the daemon's watch for another VRRP master, or None if the drain came without one.
 
     Raises KeepaliveError if the watched drain has ended.
     """
-    if not created.get("successor"):
+    if (created.get("successor") or {}).get("state") != "pending":
         return None
     # A newer drain with the same reason has replaced this one. An older one has returned after its end.
     same_reason = (drain for drain in drains if drain["reason"] == created["reason"])
@@ -93,12 +110,13 @@ def _successor_of(created: Row, drains: list[Row], control: str) -> Row | None:
 def _progress_of_addresses(drain: Row, successor: Row | None) -> Progress:
     is_watched = successor is not None and successor["state"] == "pending"
     # An address remains while this node announces it, and then while the routing daemon still exports it or
-    # has not been asked yet ("pending").
+    # has not been asked yet ("pending"), or does not answer.
     exports = drain.get("exports", {})
     announced = []
     for address, state in drain["states"].items():
         export = exports.get(address, {})
-        if state in ANNOUNCED_STATES or export.get("state") in ("pending", "exported"):
+        may_be_exported = export.get("state") in ("pending", "exported") or export.get("is_unanswered")
+        if state in ANNOUNCED_STATES or may_be_exported:
             evidence = export.get("evidence")
             announced.append(f"{address} ({evidence})" if evidence else address)
     if announced:

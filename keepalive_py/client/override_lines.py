@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from keepalive_py.client.api import default_socket
 from keepalive_py.client.formats import format_duration
-from keepalive_py.control.ending_command import ending_command
 
 MAX_LINES: Final = 10  # of one kind
 OVERRIDE_STATES: Final = {"drain": "drained", "disable": "disabled", "weight": "weight set"}
@@ -43,6 +42,8 @@ def result_lines(reply: Row) -> Iterator[str]:
 def deletion_lines(reply: Row) -> Iterator[str]:
     """Describe the reply to a deletion."""
     is_still_drained = bool(still_drained(reply))
+    if not reply["deleted"]:
+        yield "nothing to end"
     remaining_actions = {other["action"] for other in (*still_drained(reply), *still_disabled(reply))}
     for override in reply["deleted"]:
         if (action := override["action"]) in remaining_actions:
@@ -54,7 +55,11 @@ def deletion_lines(reply: Row) -> Iterator[str]:
         yield "not saved, a restart restores the override: the state directory is not writable, see the log"
     yield from no_effect_lines(reply)
     yield from idle_lines(reply)
-    if not is_still_drained and not any(override.get("server") for override in reply["deleted"]):
+    if (
+        reply["deleted"]
+        and not is_still_drained
+        and not any(override.get("server") for override in reply["deleted"])
+    ):
         yield "not verified: VRRP or BGP decides when clients return; `keepalive-ctl status` shows that"
 
 
@@ -123,15 +128,6 @@ def named_socket(arguments: Mapping[str, Any]) -> str:
     return "" if control == default_socket() else control
 
 
-def ending_commands(overrides: list[Row], control: str = "") -> list[str]:
-    """Return the commands that end these overrides.
-
-    A command without a reason chooses among all that are left, so those commands come last.
-    """
-    ordered = sorted(overrides, key=lambda override: not override["reason"])
-    return list(dict.fromkeys(ending_command(override, control) for override in ordered))
-
-
 def summary(override: Row) -> str:
     return f"{override_target(override)}: {override_action(override)}, {override_author(override)}"
 
@@ -154,7 +150,7 @@ def reach_lines(reply: Row, command: str, arguments: Mapping[str, Any]) -> Itera
 
 
 def command_line(command: str, arguments: Mapping[str, Any]) -> str:
-    words = ["keepalive-ctl", command, arguments["server"]]
+    words = ["keepalive-ctl", command, *arguments["server"].split(",")]
     if command == "weight":
         words.append(str(arguments["weight"]))
     for option, name in (
@@ -167,6 +163,8 @@ def command_line(command: str, arguments: Mapping[str, Any]) -> str:
             words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
     if arguments.get("force"):
         words.append("--force")
+    if arguments.get("wait"):  # a backup cannot wait for the connections of the master
+        words.append("--local")
     return shlex.join(words)
 
 

@@ -1,18 +1,40 @@
-"""The command that ends an override, for the hints of the daemon, the commands and the library."""
+"""The commands that end overrides, for the hints of the daemon, the commands and the library."""
 
 from __future__ import annotations
 
 import shlex
-from collections.abc import Mapping
-from typing import Any
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
 
-__all__ = ["ending_command"]
+__all__ = ["STILL_OUT", "ending_command", "ending_commands"]
+
+STILL_OUT: Final = "still-out"  # the code of the error whose field `rest` has the overrides to end
+
+
+def ending_commands(overrides: Iterable[Mapping[str, Any]], control: str = "") -> list[str]:
+    """Return the commands that end these overrides, in an order in which none ends more than these.
+
+    A plain command also ends what is narrower, and `enable` ends a weight only when nothing else is left.
+    """
+
+    def rank(override: Mapping[str, Any]) -> tuple[bool, bool, bool, int, bool]:
+        action = override["action"]
+        is_broad = not override.get("service")
+        server_length = -len(override.get("server", ""))  # with a port it is longer
+        return not override["reason"], action == "weight", is_broad, server_length, action == "disable"
+
+    # The same plain `enable` is needed twice for a disable and a weight.
+    commands = (
+        (ending_command(override, control), override["action"] == "weight" and not override["reason"])
+        for override in sorted(overrides, key=rank)
+    )
+    return [command for command, _ in dict.fromkeys(commands)]
 
 
 def ending_command(override: Mapping[str, Any], control: str = "") -> str:
     """Return the command for an override as the API shows it. `control` is the socket, unless it is the
     default."""
-    words = ["keepalive-ctl", "enable" if override["action"] == "disable" else "undrain"]
+    words = ["keepalive-ctl", "undrain" if override["action"] == "drain" else "enable"]
     if override.get("server"):
         words.append(override["server"])
     else:

@@ -1,7 +1,7 @@
-"""Rules for the case that several people or programs ("actors") drain or override the same target. Pure.
+"""Who owns an override of a real server, or a drain of a virtual address or of the node. Pure.
 
-A target is a real server or a virtual address. People and programs often use one account, so entries are told
-apart by their `reason` text, and not by their author.
+People and programs often use one account, so an entry belongs to its `reason`, and not to its author. One
+without a reason is anybody's. Only a token proves who the caller is, so a token also owns what it has set.
 """
 
 from __future__ import annotations
@@ -10,7 +10,16 @@ import math
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-__all__ = ["MAX_PER_AUTHOR", "Entry", "account_of", "end_of", "exceeds_limit", "reason_to_end"]
+__all__ = [
+    "MAX_PER_AUTHOR",
+    "Entry",
+    "account_of",
+    "end_of",
+    "exceeds_limit",
+    "is_set_by_token",
+    "last_expiry",
+    "may_end",
+]
 
 MAX_PER_AUTHOR: Final = 64  # entries of one target
 
@@ -23,7 +32,7 @@ class Entry(Protocol):
     @property
     def reason(self) -> str: ...
     @property
-    def created_at(self) -> float: ...
+    def by_token(self) -> bool: ...
     @property
     def expires_at(self) -> float: ...
 
@@ -33,7 +42,7 @@ def account_of(by: str) -> str:
     return by.partition(" for ")[0]
 
 
-def exceeds_limit(before: Iterable[Entry], after: Iterable[Entry], by: str, *, by_token: bool) -> bool:
+def exceeds_limit(before: Iterable[Entry], after: Iterable[Entry], new: Entry) -> bool:
     """Tell whether a request would give its author too many entries for a target.
 
     A request that adds no more than it replaces is always accepted, because earlier releases have stored
@@ -41,9 +50,9 @@ def exceeds_limit(before: Iterable[Entry], after: Iterable[Entry], by: str, *, b
     """
 
     def count(entries: Iterable[Entry]) -> int:
-        if by_token:
-            return sum(account_of(entry.by) == account_of(by) for entry in entries)
-        return sum(entry.by == by for entry in entries)
+        if new.by_token:
+            return sum(account_of(entry.by) == account_of(new.by) for entry in entries)
+        return sum(entry.by == new.by for entry in entries)
 
     return count(after) > max(MAX_PER_AUTHOR, count(before))
 
@@ -53,14 +62,15 @@ def end_of(entry: Entry) -> float:
     return entry.expires_at or math.inf
 
 
-def reason_to_end(entries: Iterable[Entry], caller: str) -> str:
-    """Return the reason of the entry that an `undrain` without a reason removes.
+def last_expiry(entries: Iterable[Entry]) -> float:
+    """Return the `expires_at` of the entry that lasts longest."""
+    return max(entries, key=end_of).expires_at
 
-    The caller's own entry is preferred, then the one without a reason, then the entry that expires first,
-    then the newest. `entries` must not be empty.
-    """
 
-    def rank(entry: Entry) -> tuple[bool, bool, float, float]:
-        return account_of(entry.by) != caller, bool(entry.reason), end_of(entry), -entry.created_at
+def is_set_by_token(entry: Entry, by: str) -> bool:
+    return entry.by_token and account_of(entry.by) == account_of(by)
 
-    return min(entries, key=rank).reason
+
+def may_end(entry: Entry, reason: str, by: str, *, by_token: bool) -> bool:
+    """Tell whether a request with this reason, or with none, may end the entry."""
+    return entry.reason == reason or (not reason and by_token and is_set_by_token(entry, by))

@@ -2,7 +2,7 @@
 
 | action | effect |
 |---|---|
-| DRAIN | weight 0: no new connections, existing ones continue; UDP: removed after UDP_GRACE |
+| DRAIN | weight 0: no new connections, existing ones continue; UDP flows until `flows_end` |
 | DISABLE | removed from the pool and from the kernel's table |
 | WEIGHT | that weight |
 
@@ -10,32 +10,24 @@ Overrides do not change health: checks continue, the quorum counts the server as
 no notifications. An override never adds a server to the pool that is down.
 
 The *target* of an override is one virtual server or all of them, and one port of a server or all its ports. A
-target can have one override for each reason, and "no reason" counts as one; see `actors`. The strictest of
-them applies, and the others wait until it ends. `Override.replaces` has the rules by which a new one ends
-another.
+target has one override for each reason; see `actors`. Without a reason it has one for each action.
 
-If the overrides of several targets match a server:
-
-1. The strictest applies: DISABLE, DRAIN, weight 0, another weight.
-2. Among equally strict overrides the most specific applies: virtual server and port, virtual server, port,
-   address alone.
-3. A more specific override that is set later with the same reason is an *exception* to a broader one, and
-   applies even if it is less strict. If 10.0.0.1 is drained, and 10.0.0.1:80 then gets weight 5, port 80
-   serves again. In the opposite order, all ports are drained.
-4. A team (a token that is limited to some services) cannot make an exception to an operator's override.
+The effect depends only on the set of overrides that cover a server. The strictest applies: DISABLE, DRAIN,
+weight 0, another weight. Among equally strict ones it is the most specific (service before port), and then
+the newest weight.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from keepalive_py import shapes
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.health.actors import end_of
+from keepalive_py.health.actors import account_of, end_of, is_set_by_token, last_expiry
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
 from keepalive_py.printable import printable
@@ -49,9 +41,10 @@ class Action(enum.Enum):
     WEIGHT = "weight"
 
 
-# A UDP flow lasts as long as its client sends, so a drain has to end it. Pending replies get this much time.
+# A UDP flow lasts as long as its client sends, so a drain has to end it. By default it gets this much time.
 UDP_GRACE: Final = 2.0  # seconds
 MAX_LEAD: Final = 1.0  # seconds; a time that is further ahead comes from a wrong clock
+SET_AT: Final = "set_at"  # a stored field
 MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot format
 
 
@@ -65,7 +58,10 @@ class Override:
     - `cluster`: the override applies on all nodes of the cluster.
     - `by_team`: a token that is limited to some services has set the override.
     - `by_token`: any token has set the override, and not a user of the control socket.
-    - `keep_others`: the override replaces only an override with the same reason.
+    - `keep_others`: a token's weight leaves its earlier weights with other reasons.
+    - `given_as`: how the request has spelt the virtual server, such as its `name`.
+    - `flows_until`: when the wait for a drain ends, if that limits UDP flows; otherwise 0.
+    - `makes_exception`: 0.10.0 has stored the override; see `from_json`.
     """
 
     action: Action
@@ -80,6 +76,9 @@ class Override:
     by_team: bool = False
     keep_others: bool = False
     by_token: bool = False
+    given_as: str = ""
+    flows_until: float = 0.0
+    makes_exception: bool = False
 
     @property
     def key(self) -> Key:
@@ -92,54 +91,43 @@ class Override:
             return 0 if self.weight else 1
         return 2 if self.action is Action.DRAIN else 3
 
-    def is_locked_for_team(self, token: str) -> bool:
-        """Tell whether an operator has taken the server out, so that the team of `token` may not undo it.
+    def is_locked_for_team(self, by: str) -> bool:
+        """Tell whether this is an operator's override, which a team may neither end nor outweigh.
 
         Earlier releases stored only `by`, and not `by_team`, so the name is compared too.
         """
-        return bool(self.strictness) and not self.by_team and self.by != token
+        return not self.by_team and self.by != account_of(by)
 
     def replaces(self, present: Override) -> bool:
-        """Tell whether this override ends a present one for the same target.
-
-        It does if their reasons are equal, and in two more cases unless it has `keep_others`. A weight or
-        disable without a reason replaces a drain, as when a script cuts the connections that a drain has
-        left. And a weight replaces its author's earlier weight.
-        """
+        """Tell whether this override ends a present one for the same target."""
         if self.by_team and present.is_locked_for_team(self.by):
             return False
-        if self.reason == present.reason:
-            return True
-        if present.action is Action.DRAIN:
-            return self.action is not Action.DRAIN and not self.reason and not self.keep_others
-        return self._corrects_weight(present)
+        if self.reason or present.reason:
+            return self.reason == present.reason or self._corrects_weight(present)
+        # A drain or disable of one node must neither lengthen one of the cluster, nor be cut short by it.
+        is_apart = self.cluster != present.cluster and (present.cluster or end_of(self) < end_of(present))
+        return self.action is present.action and (self.action is Action.WEIGHT or not is_apart)
 
     def _corrects_weight(self, earlier: Override) -> bool:
-        """Tell whether both are weights of one author, so that their reasons do not matter.
-
-        Weight 0 takes a server out. Everybody is root on the control socket, so only a token proves that the
-        author who brings the server back is the same.
-        """
+        """Tell whether both are weights of one token, so that their reasons do not matter."""
         are_weights = self.action is Action.WEIGHT and earlier.action is Action.WEIGHT
-        if not are_weights or self.by != earlier.by or self.keep_others or earlier.keep_others:
-            return False
-        return bool(earlier.weight) or (self.by_token and earlier.by_token)
+        is_own = self.by_token and is_set_by_token(earlier, self.by)
+        return are_weights and is_own and not self.keep_others and not earlier.keep_others
 
     def is_exception_to(self, broader: Override) -> bool:
-        """Tell whether this more specific override applies instead of `broader`."""
-        if self.by_team and not broader.by_team:
-            return False
-        if self.reason != broader.reason and not self._corrects_weight(broader):
-            return False
-        # A `created_at` of 0 is the default for an unknown time, so it does not prove which came first.
-        return 0 < broader.created_at < self.created_at
+        """Tell whether 0.10.0 has set this more specific override to apply instead of `broader`."""
+        is_related = self.reason == broader.reason or self._corrects_weight(broader)
+        has_right = broader.by_team or not self.by_team
+        return self.makes_exception and is_related and has_right and 0 < broader.created_at < self.created_at
 
     def is_active(self, at: float) -> bool:
         return not self.expires_at or at < self.expires_at
 
-    @property
-    def ends_flows_at(self) -> float:
-        return self.created_at + UDP_GRACE
+    def flows_end(self, vs: VirtualServer) -> float:
+        """Return the Unix time until which a drain spares UDP flows that are still sending."""
+        if vs.drain_timeout is not None:
+            return self.created_at + vs.drain_timeout
+        return self.flows_until or self.created_at + UDP_GRACE
 
     def as_json(self) -> shapes.Override:
         return {
@@ -155,7 +143,17 @@ class Override:
             "by_team": self.by_team,
             "keep_others": self.keep_others,
             "by_token": self.by_token,
+            "given_as": self.given_as,
+            "flows_until": self.flows_until,
         }
+
+    def as_stored(self) -> dict[str, Any]:
+        """Return the form for the state directory and for etcd; see `from_json`."""
+        if self.makes_exception:
+            return {**self.as_json()}
+        has_port = "]:" in self.server or self.server.count(":") == 1
+        is_undated = not self.strictness and (self.service or has_port)
+        return {**self.as_json(), "created_at": 0 if is_undated else self.created_at, SET_AT: self.created_at}
 
     def action_text(self) -> str:
         """Return the action as text for messages."""
@@ -167,7 +165,12 @@ class Override:
 
 
 def from_json(value: Any) -> Override | None:
-    """Return the override, or None if `value` is invalid."""
+    """Return a stored override, or None if `value` is invalid.
+
+    In 0.10.0, a more specific override with a later `created_at` is an exception to a broader one. What that
+    release has stored keeps this effect, and is known by its lack of SET_AT. It must find no exception in
+    what we store, so a weight for one service or port has its time only in SET_AT.
+    """
     if not isinstance(value, dict):
         return None
     try:
@@ -181,12 +184,15 @@ def from_json(value: Any) -> Override | None:
             weight=weight,
             by=printable(str(value.get("by", ""))),
             reason=printable(str(value.get("reason", ""))),
-            created_at=as_time(value.get("created_at", 0)),
+            created_at=as_time(value.get(SET_AT, value.get("created_at", 0))),
             expires_at=as_time(value.get("expires_at", 0)),
             cluster=value.get("cluster") is True,
             by_team=value.get("by_team") is True,
             keep_others=value.get("keep_others") is True,
-            by_token=value.get("by_token") is True,
+            by_token=value.get("by_token") is True or value.get("by_team") is True,
+            given_as=printable(str(value.get("given_as", ""))),
+            flows_until=as_time(value.get("flows_until", 0)),
+            makes_exception=SET_AT not in value,
         )
     except (KeyError, TypeError, ValueError, OverflowError):
         return None
@@ -208,9 +214,24 @@ def keys_matching(service: str, server: Endpoint) -> tuple[Key, ...]:
     return (service, with_port), (service, any_port), (any_service, with_port), (any_service, any_port)
 
 
-def with_override(present: Iterable[Override], new: Override) -> list[Override]:
-    """Return the overrides that a target has after a new one."""
+def with_override(present: Sequence[Override], new: Override) -> list[Override]:
+    """Return the overrides that a target has after a new one, which comes last.
+
+    A drain or disable without a reason may be another person's too, so repeating it only lengthens it.
+    """
+    if not new.reason and new.action is not Action.WEIGHT:
+        new = replace(new, expires_at=last_expiry([new, *filter(new.replaces, present)]))
     return [*(override for override in present if not new.replaces(override)), new]
+
+
+def ended_by(action: Action, candidates: Sequence[Override], covering: Iterable[Override]) -> list[Override]:
+    """Return the candidates that end without a reason being given: at `undrain` (DRAIN), at `enable`
+    (DISABLE), or at the end of a WEIGHT. `covering` are all overrides of the servers."""
+    if action is not Action.DISABLE:
+        return [override for override in candidates if override.action is action]
+    states = [override for override in candidates if override.action is not Action.WEIGHT]
+    stays_out = any(override.strictness for override in set(covering).difference(candidates))
+    return states if states or stays_out else list(candidates)
 
 
 def by_precedence(overrides: Iterable[Override]) -> list[Override]:
@@ -269,35 +290,22 @@ class Overrides:
             copy.put(override)
         return copy
 
+    def covering(self, vs: VirtualServer, endpoint: Endpoint) -> list[Override]:
+        """Return the overrides of a server, the most specific first."""
+        found: list[Override] = []
+        for key in keys_matching(vs_name(vs), endpoint) if self.by_key else ():
+            narrower = [override for override in found if override.makes_exception]
+            found += [each for each in self.all_of(key) if not any(n.is_exception_to(each) for n in narrower)]
+        return found
+
     def of(self, vs: VirtualServer, endpoint: Endpoint) -> Override | None:
         """Return the override that applies to the server."""
-        if not self.by_key:
-            return None
-        applying = None
-        narrower: list[Override] = []
-        # The most specific target comes first, so that its override wins a tie.
-        for key in keys_matching(vs_name(vs), endpoint):
-            overrides = self.all_of(key)
-            # If an exception cancels the first override of this target, the next override may still apply.
-            for override in overrides:
-                if applying is not None and override.strictness <= applying.strictness:
-                    break
-                if not any(other.is_exception_to(override) for other in narrower):
-                    applying = override
-            narrower += overrides
-        return applying
+        return max(self.covering(vs, endpoint), key=lambda override: override.strictness, default=None)
 
-    def keeping_out(self, vs: VirtualServer, endpoint: Endpoint, action: Action) -> Iterator[Override]:
-        """Yield each drain, or each disable, that must end before the server gets clients, also a covered
-        one."""
-        narrower_weights: list[Override] = []
-        for key in keys_matching(vs_name(vs), endpoint):
-            overrides = self.all_of(key)
-            for override in overrides:
-                has_exception = any(weight.is_exception_to(override) for weight in narrower_weights)
-                if override.action is action and not has_exception:
-                    yield override
-            narrower_weights += (override for override in overrides if override.action is Action.WEIGHT)
+    def flows_end(self, vs: VirtualServer, endpoint: Endpoint) -> float:
+        """Return the Unix time at which the last of the server's drains ends its UDP flows."""
+        drains = (override for override in self.covering(vs, endpoint) if override.action is Action.DRAIN)
+        return max((drain.flows_end(vs) for drain in drains), default=0.0)
 
     def next_timestamp(self, now: float) -> float:
         """Return a unique `created_at` for a new override.
@@ -310,12 +318,6 @@ class Overrides:
         while timestamp in taken:
             timestamp = round(timestamp + 0.001, 3)
         return timestamp
-
-    def in_grace(self, at: float) -> list[Override]:
-        """Return the drains that have not ended their flows of UDP yet."""
-        return [
-            override for override in self if override.action is Action.DRAIN and at < override.ends_flows_at
-        ]
 
     def expired(self, at: float) -> list[Override]:
         return [override for override in self if not override.is_active(at)]

@@ -23,11 +23,11 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from keepalive_py.health.actors import end_of
+from keepalive_py.health.actors import end_of, last_expiry
 from keepalive_py.net import Address
 from keepalive_py.system import disk
 from keepalive_py.system.state_directory import StateDirectory
@@ -59,6 +59,7 @@ class Drain:
     """One drain. Times are Unix time; `expires_at` 0 is never.
 
     `keep_others` is the field of the API's request, by which the library recognizes the drains of its blocks.
+    `by_token` tells that a token has set the drain, and not a user of the control socket.
     """
 
     by: str = ""
@@ -66,6 +67,7 @@ class Drain:
     created_at: float = 0.0
     expires_at: float = 0.0
     keep_others: bool = False
+    by_token: bool = False
 
     def is_active(self, at: float) -> bool:
         return not self.expires_at or at < self.expires_at
@@ -225,7 +227,12 @@ class Drains:
 
 
 def with_drain(present: Sequence[Drain], new: Drain) -> list[Drain]:
-    """Return the drains that a name has after a new one."""
+    """Return the drains that a name has after a new one, which comes last.
+
+    A drain without a reason may be another person's too, so repeating it only lengthens it.
+    """
+    if not new.reason:
+        new = replace(new, expires_at=last_expiry([new, *(drain for drain in present if not drain.reason)]))
     return [*(drain for drain in present if drain.reason != new.reason), new]
 
 
@@ -247,5 +254,11 @@ def _parse_drain(value: Json) -> Drain | None:
     expires_at = float(value.get("expires_at", 0))
     if not math.isfinite(created_at) or not math.isfinite(expires_at):
         raise ValueError("a time is no number")
-    keep_others = value.get("keep_others") is True
-    return Drain(str(value.get("by", "")), str(value.get("reason", "")), created_at, expires_at, keep_others)
+    return Drain(
+        by=str(value.get("by", "")),
+        reason=str(value.get("reason", "")),
+        created_at=created_at,
+        expires_at=expires_at,
+        keep_others=value.get("keep_others") is True,
+        by_token=value.get("by_token") is True,
+    )

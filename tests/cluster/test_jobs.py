@@ -1,6 +1,8 @@
 """A few histories of `lab.jobs`, and everyday scripts in a cluster of two releases."""
 
 import contextlib
+import subprocess
+from pathlib import Path
 
 import pytest
 from lab.jobs.history import play
@@ -15,11 +17,11 @@ A = SERVERS[0]
 # Each command of a script, and whether the server gets clients after it.
 SCRIPTS = [
     [("drain {} --wait 30s", False), ("undrain {}", True)],
-    [("drain {} --reason job", False), ("drain {} --reason job --for 1h", False), ("undrain {}", True)],
-    [("drain {} --reason job", False), ("disable {}", False), ("enable {}", True)],
-    [("drain {} --reason job", False), ("weight {} 1 --for 10m", True), ("enable {}", True)],
-    [("disable {}", False), ("weight {} 5 --service shop", True),
-     ("undrain {} --service shop", False), ("undrain {}", True)],
+    [("drain {} --reason job", False), ("drain {} --reason job --for 1h", False),
+     ("undrain {} --reason job", True)],
+    [("drain {}", False), ("disable {}", False), ("enable {}", True)],
+    [("drain {} --reason job", False), ("weight {} 1 --for 10m --reason job", True),
+     ("enable {} --reason job", True)],
 ]  # fmt: skip
 
 
@@ -44,13 +46,26 @@ def test_released_scripts_work_on_each_node_of_a_mixed_cluster(tmp_path):
                     equal(gets_clients, expected, within=30, what=line)
             assert site.command(node, "drain --node --wait 30s --reason patch").returncode == 0
             site.wait_served(dict.fromkeys(VIPS, 1 - node))
-            assert site.command(node, "undrain --node").returncode == 0
+            assert site.command(node, "undrain --node --reason patch").returncode == 0
             site.wait_served({"shop": 0, "blog": 1})
 
         # The older node, which serves `blog`, must keep a server out that the newer one keeps disabled.
         for line in (f"disable {A} --reason disk", f"drain {A}", f"undrain {A}", f"disable {SERVERS[1]}"):
             assert site.command(0, line).returncode == 0
         equal(lambda: site.observe("blog"), (1, {SERVERS[2]}), within=30, what="the older node")
+        # It must not take a narrower weight for an exception. The last command shows that it has followed.
+        assert site.command(0, f"weight {A} 5 --service blog --reason disk").returncode == 5
+        assert site.command(0, f"enable {SERVERS[1]}").returncode == 0
+        equal(lambda: site.observe("blog"), (1, set(SERVERS[1:])), within=30, what="no exception")
+
+
+def test_the_commands_work_with_a_daemon_of_the_last_release(tmp_path):
+    programs = Installation(tmp_path / "venv", LAST_RELEASE).bin
+    with contextlib.closing(Site(tmp_path, "pair", (programs, None))) as site:
+        daemon = site.daemons[0]
+        ctl = [Path(KeepalivePy.program).with_name("keepalive-ctl"), "--control", daemon.control]
+        for line in (f"drain {A} --wait 30s", f"undrain {A}", "drain --node --wait 30s", "undrain --node"):
+            subprocess.run([*ctl, *line.split()], env={"SUDO_USER": "anna"}, check=True, timeout=90)
 
 
 def test_the_known_peers_and_a_kept_list_of_0_9_survive_an_upgrade_and_the_way_back(tmp_path):

@@ -33,7 +33,7 @@ async def test_the_second_drain_is_refused_with_the_name_of_the_first(
     assert await second.ctl("drain", "--node", "--force") == 0
     assert await second.ctl("undrain", "--node") == 0
     assert await first.ctl("drain", "--node", "--reason", "new kernel") == 0
-    assert await first.ctl("undrain", "--node") == 0
+    assert await first.ctl("undrain", "--node", "--reason", "new kernel") == 0
     await until(lambda: second.membership.status()["maintenance"] is None)
     etcd.stop()
     assert await first.ctl("drain", "--node") == 1
@@ -96,10 +96,11 @@ async def test_a_node_that_lags_behind_etcd_keeps_an_address_that_the_other_has_
         return viewer.membership.status()["nodes"].get("lvs1", {}).get("addresses")
 
     await until(lambda: addresses_of_first(first) == addresses_of_first(second) == ["192.0.2.10"])
+    await until(lambda: first.membership.status()["nodes"].get("lvs2", {}).get("addresses"))
     monkeypatch.setattr(second.membership._follower, "_apply", AsyncMock())
     assert await first.ctl("drain", "--vip", "192.0.2.10") == 0
     await until(lambda: addresses_of_first(first) == [])
-    for command in ("cluster may-stop", "drain --node --lock-timeout 0"):
+    for command in ("cluster may-stop", "drain --node --lock-timeout 0", "drain --vip 192.0.2.10"):
         assert await second.ctl(*command.split()) == 1
         assert "192.0.2.10 is announced by no other node" in capsys.readouterr().err
 
@@ -115,7 +116,7 @@ async def test_the_second_drain_waits_for_the_end_of_the_first(
     await until(lambda: errors.append(capsys.readouterr().err) or any(errors))
     assert re.match(r"waiting up to \S+( \S+)?: lvs1 is drained by .*: new kernel", "".join(errors))
     assert not drain.done()
-    assert await first.ctl("undrain", "--node") == 0
+    assert await first.ctl("undrain", "--node", "--reason", "new kernel") == 0
     assert await drain == 0
     await until(lambda: (first.membership.status()["maintenance"] or {}).get("node") == "lvs2")
 

@@ -118,7 +118,7 @@ def test_a_drain_waits_is_shown_and_keeps_the_other_node(two):
     assert two.a.daemon.status()["problems"] == []
     assert two.ctl(two.b, "cluster", "may-stop").returncode == 1
     assert two.ctl(two.b, "drain", "--node", "--lock-timeout", "0").returncode == 1
-    assert two.ctl(two.a, "undrain", "--node").returncode == 0
+    assert two.ctl(two.a, "undrain", "--node", "--reason", "new kernel").returncode == 0
 
 
 def test_a_node_without_forwarding_hands_over_and_the_last_one_may_not_leave(two):

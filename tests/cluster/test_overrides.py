@@ -12,12 +12,14 @@ from itertools import cycle
 from pathlib import Path
 
 import pytest
-from lab.cluster_nodes import SERVERS, Node, Nodes
+from lab import job_mix
+from lab.cluster_nodes import SERVERS, Node, Nodes, cluster_block
 from lab.etcd import Etcd
 from until import until
 
 from keepalive_py.client.api import RequestRejected
 from keepalive_py.client.blocking import Client
+from keepalive_py.cluster.etcd import EtcdError
 
 A, B = "10.0.0.1:80", "10.0.0.2:80"
 
@@ -41,7 +43,7 @@ async def test_etcd_dies_member_by_member_and_returns(cluster: list[Node], etcd:
     for number in range(3):
         etcd.kill(number)
         await asyncio.sleep(0.5)
-    assert await others[0].ctl("undrain", "10.0.0.1") == 1  # no etcd
+    assert await others[0].ctl("undrain", "10.0.0.1", "--reason", "new disk") == 1  # no etcd
     assert await others[0].ctl("weight", "10.0.0.2", "5", "--local") == 0
     await wait_tables(cluster[1:2], {A: 0, B: 5}, within=0)
     etcd.start()
@@ -49,7 +51,7 @@ async def test_etcd_dies_member_by_member_and_returns(cluster: list[Node], etcd:
     for recorder in recorders:
         recorder.cancel()
     assert tables == [{A: 0, B: 1}]
-    assert await others[1].ctl("undrain", "10.0.0.1") == 0
+    assert await others[1].ctl("undrain", "10.0.0.1", "--reason", "new disk") == 0
     await wait_tables([first, others[1]], {A: 1, B: 1})
     await wait_tables(others[:1], {A: 1, B: 5})
 
@@ -128,7 +130,7 @@ async def test_an_old_backup_brings_no_old_overrides(cluster: list[Node], etcd: 
         await wait_tables(cluster, {A: 1, B: 7}, within=0)
         keys = etcd.control("get", "--prefix", "--keys-only", "/keepalive_py/").stdout
         await asyncio.sleep(0.1)
-    assert await cluster[1].ctl("enable", "10.0.0.2") == 0
+    assert await cluster[1].ctl("enable", "10.0.0.2", "--reason", "more memory") == 0
     await wait_tables(cluster, {A: 1, B: 1})
 
 
@@ -167,12 +169,74 @@ async def test_a_deployment_on_one_node_leaves_the_disable_of_another(
     disabled = cluster[:1] if where else cluster
     assert await operator.ctl("disable", "10.0.0.1", "--reason", "corrupt disk", *where) == 0
     assert await deployment.ctl("drain", "10.0.0.1", "--reason", "deployment", "--wait", "60") == 0
-    assert await deployment.ctl("undrain", "10.0.0.1") == 0
+    assert await deployment.ctl("undrain", "10.0.0.1", "--reason", "deployment") == 0
     overrides = [node.daemon.balancer.overrides.overrides for node in cluster]
     await until(lambda: not any(each.reason == "deployment" for known in overrides for each in known))
     await wait_tables(disabled, {B: 1}, within=0)
-    assert await operator.ctl("enable", "10.0.0.1") == 0
+    assert await operator.ctl("enable", "10.0.0.1", "--reason", "corrupt disk") == 0
     await wait_tables(cluster, {A: 1, B: 1})
+
+
+async def test_undrain_asks_etcd_for_what_this_node_does_not_show(cluster, monkeypatch):
+    first, second, _ = cluster
+    assert await first.ctl("drain", A, "--reason", "job") == 0
+    assert await first.ctl("drain", A, "--reason", "job", "--local") == 0
+    assert await first.ctl("undrain", A, "--reason", "job") == 0
+    await wait_tables(cluster, {A: 1, B: 1})
+    monkeypatch.setattr(second.membership._follower, "_apply", lambda *_, **__: asyncio.Event().wait())
+    assert await first.ctl("drain", A) == 0
+    assert await second.ctl("undrain", A) == 0
+    await wait_tables([first], {A: 1, B: 1})
+
+
+async def test_a_short_drain_for_all_nodes_leaves_the_longer_one_of_a_node(cluster):
+    first, second, _ = cluster
+    assert await first.ctl("drain", A, "--local") == 0
+    assert await second.ctl("drain", A, "--for", "1s") == 0
+    await wait_tables([second], {A: 1, B: 1})
+    await until(lambda: not any(each.cluster for each in first.daemon.balancer.overrides.overrides))
+    await wait_tables([first], {A: 0, B: 1}, within=0)
+
+
+async def test_an_error_names_the_servers_that_were_written_before_it(cluster, monkeypatch, capsys):
+    mutation_log = cluster[0].membership._mutation_log
+    change = mutation_log.change
+
+    async def fail_for_b(name, *more):
+        if B in name:
+            raise EtcdError("it is gone")
+        return await change(name, *more)
+
+    monkeypatch.setattr(mutation_log, "change", fail_for_b)
+    assert await cluster[0].ctl("weight", A, B, "5") == 1
+    assert f"changed before that: {A}\n" in capsys.readouterr().err
+    await wait_tables(cluster, {A: 5, B: 1})
+
+
+async def test_an_override_that_a_reload_extends_belongs_to_the_cluster(nodes, etcd):
+    old = SERVERS.replace("lb_kind", "name shop\nlb_kind").replace("192.0.2.10", "192.0.2.9")
+    new = old.replace("192.0.2.9", "192.0.2.10")
+    both = [await nodes.start(name, old) for name in ("lvs1", "lvs2")]
+    assert await both[0].ctl("drain", A, "--service", "shop") == 0
+    for node in both:
+        overrides = node.daemon.balancer.overrides.overrides
+        await until(lambda overrides=overrides: overrides.by_key)
+        assert await node.daemon.reload(old + new + cluster_block(etcd, node.name))
+        await wait_tables([node], {A: 0, B: 1}, within=0)
+        await until(lambda overrides=overrides: [each.cluster for each in overrides] == [True, True])
+    assert await both[1].ctl("undrain", A, "--service", "shop") == 0
+    await wait_tables(both, {A: 1, B: 1})
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_no_job_ends_what_another_has_taken_out(nodes, seed):
+    cluster = [await nodes.start(name, job_mix.CONFIG) for name in ("lvs1", "lvs2")]
+
+    async def restart(number):
+        await nodes.stop(cluster[number].name)
+        cluster[number] = await nodes.start(cluster[number].name, job_mix.CONFIG)
+
+    await job_mix.play(seed, cluster, restart)
 
 
 async def test_a_covered_override_has_no_lease_that_could_end_it(cluster: list[Node], etcd: Etcd) -> None:

@@ -13,7 +13,6 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -51,8 +50,8 @@ class Jobs:
         self.kind = kind
         self.number = 0
 
-    def run(self, name: str, hangs_on: str = "", is_cancelled: Callable[[], bool] = lambda: False) -> None:
-        """Run a job until it ends, hangs or `is_cancelled`. Then wait until a master serves."""
+    def run(self, name: str, hangs_on: str = "") -> None:
+        """Run a job until it ends or hangs. Then wait until a master serves."""
         self.number += 1
         began = time.monotonic()
         with OUTPUT.open("w") as log:
@@ -62,9 +61,7 @@ class Jobs:
                 stdout=log, stderr=log, process_group=0,
             )  # fmt: skip
         wait_until(
-            lambda: (
-                job.poll() is not None or f"working on {hangs_on}\n" in OUTPUT.read_text() or is_cancelled()
-            ),
+            lambda: job.poll() is not None or f"working on {hangs_on}\n" in OUTPUT.read_text(),
             f"the end of the job `{name}`",
         )
         if job.poll() is None:
@@ -89,10 +86,10 @@ class Jobs:
         for command in re.findall(r"(?m)^ +(keepalive-ctl .*undrain.*)$", OUTPUT.read_text()):
             shell(command)  # the operator follows the advice of a job that has failed
         self.run("cancelled on lb2", hangs_on="lb2")
+        reason = REASONS[self.kind].format(number=self.number)
         wait_until(lambda: pair.masters() == ["lb1"], "lb1 is master")
         self.run("repeated after lb2")
-        self.run("cancelled while no node is master", is_cancelled=lambda: not pair.masters())
-        shell(f"keepalive-ctl undrain --node --control {SECOND_CONTROL}")
+        shell(f"keepalive-ctl undrain --node --reason '{reason}' --control {SECOND_CONTROL}")
         self.run("undisturbed")
 
 

@@ -172,7 +172,6 @@ def test_a_master_serves_after_every_maintenance_job(reasons: str, tmp_path: Pat
         "repeated after lb1": STILL_DRAINED if reasons == "changing" else 0,
         "cancelled on lb2": -signal.SIGKILL,
         "repeated after lb2": 1,  # lb2 is still drained, so lb1 finds no successor
-        "cancelled while no node is master": -signal.SIGKILL,
         "undisturbed": 0,
     }, jobs
     assert all(job["tables"] == [2, 2] for job in jobs.values()), jobs

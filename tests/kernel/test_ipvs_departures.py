@@ -30,6 +30,10 @@ def switched_on(chain):
     return {path.name for path in paths if chain.node.call(path.read_text) != "0\n"}
 
 
+def test_a_drain_waits_for_udp_flows_that_are_sending(chain):
+    departures.check_wait_for_flows(chain, "NAT")
+
+
 def test_a_drain_refuses_no_client(chain):
     departures.check_drain_with_schedulers(chain, SCHEDULERS, "NAT")
     chain.use("ipvs", "--dont-release-ipvs")

@@ -103,7 +103,7 @@ def test_a_drained_server_keeps_its_connections_and_gets_no_new_ones(
         assert "no connections left" in ctl(
             daemon, "drain", first, "--wait", "60s", "--reason", "a new kernel"
         )
-        ctl(daemon, "undrain", first)
+        ctl(daemon, "undrain", first, "--reason", "a new kernel")
         client.wait_servers("rs1", "rs2")
     assert client.errors() == []
     assert weights(topology, 80) == before

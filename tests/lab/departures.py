@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import time
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 
 from keepalive_py.lab.waiting import equal, eventually
 from lab.chain import CHECK, SERVERS, VIP, Chain, ask, service
@@ -94,6 +96,23 @@ def check_drain_and_disable(chain: Chain, version: int, method: str) -> None:
     eventually(lambda: is_reset(tcp["b"]), within=WITHIN, what="a reset")
     equal(lambda: server_of(udp["b"]), "c", within=WITHIN, what="the server of the flow")
     assert [ask(each)[0] for each in (tcp["a"], tcp["c"], udp["c"])] == ["a", "c", "c"]
+
+
+def check_wait_for_flows(chain: Chain, method: str) -> None:
+    """A flow that is sending stays until the end of `--wait`. A silent one does not make the command wait."""
+    chain.run(service(4, 80, scheduler="rr", method=method, protocol="UDP"))
+    flows = by_server(chain, 4, 80, "UDP")
+    with ThreadPoolExecutor(1) as thread:
+        draining = thread.submit(chain.ctl, "drain", SERVERS["a"][4], "--wait", "10s")
+        while not draining.done():
+            server_of(flows["a"])
+            time.sleep(0.1)
+    assert "no connections left, after cutting 1 UDP flow\n" in draining.result()
+    assert eventually(lambda: server_of(flows["a"]), within=WITHIN, what="a reply") != "a"
+    chain.ctl("undrain", SERVERS["a"][4])
+    for flow in flows.values():
+        flow.close()
+    assert chain.ctl("drain", SERVERS["b"][4], "--wait", "1h").endswith("no connections left\n")
 
 
 def check_move_flows(chain: Chain, method: str) -> None:

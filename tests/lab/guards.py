@@ -24,7 +24,7 @@ import pytest
 
 from keepalive_py.client.blocking import Client
 from keepalive_py.lab.waiting import LabError, eventually
-from lab.jobs.site import LIMIT, PORT, SERVERS, VIPS, virtual_server
+from lab.jobs.site import LIMIT, PORT, SERVERS, VIPS, end_override, virtual_server
 
 A, B, C = SERVERS
 OPTIONS = ("--max-removals", "50")
@@ -126,7 +126,8 @@ class Case:
             status = client.post("/v1/config/apply", confirm=True)
         assert (status["refused"], status["holds"]) == (None, [])
         while rows := client.get("/v1/overrides")["overrides"]:
-            client.delete("/v1/overrides", server=rows[0]["server"], service=rows[0]["service"] or None)
+            for row in rows:
+                end_override(client, row)
 
     def share_services(self):
         """Publish version 1, and version 2 with a further service."""
@@ -155,7 +156,7 @@ def last_server(case):
 def weight_without_effect(case):
     case.succeeds(f"disable {A} --reason disk")
     yield
-    case.refuses(f"weight {A} 5 --reason test", "would have no effect")
+    case.refuses(f"weight {A} 5 --reason test", f"enable {A} --reason disk", status=5)
 
 
 @guard()
@@ -176,7 +177,7 @@ def enable_leaves_a_disable(case):
 def override_of_another_reason(case):
     case.succeeds(f"drain {A} --reason disk")
     yield
-    case.refuses(f"undrain {A} --reason job", "no override with the reason")
+    case.refuses(f"undrain {A} --reason job", f"undrain {A} --reason disk", status=5)
 
 
 @guard()
@@ -209,11 +210,11 @@ def server_with_connections(case):
 # ------------------------------------------------------------ drains of the node
 
 
-@guard("new-pair")
+@guard("new-pair", on_drained=False)
 def no_successor(case):
     with case.site.down(1, "cut off"):
         yield
-        done = case.site.command(0, "drain --node --wait 30s --lock-timeout 0 --reason job")
+        done = case.site.command(0, "drain --node --lock-timeout 0 --reason job")
         assert done.returncode == 1, done
         assert "job" not in [row["reason"] for row in case.site.get(0, "/v1/overrides")["addresses"]]
 

@@ -156,12 +156,11 @@ def test_a_drain_of_the_node_names_an_exported_address_outside_the_prefix(start)
     assert site.next_hops(site.bystander) == {1}
 
 
-def test_a_silent_routing_daemon_verifies_nothing(start):
+def test_a_silent_routing_daemon_fails_the_wait(start):
     site = start("bird-direct-lo")
     site.routers[1].control.unlink()
-    done = site.drain(1)
-    assert done.returncode == 0
-    assert done.stdout.endswith("not verified: bird does not answer\n")
+    done = site.drain(1, seconds=10)
+    assert (done.returncode, "(bird does not answer)" in done.stderr) == (1, True), done
 
 
 @pytest.mark.parametrize(

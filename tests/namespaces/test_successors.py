@@ -1,10 +1,11 @@
-"""`drain --node --wait` in a VRRP pair succeeds only if the clients have another node."""
+"""A drain of an address or the node in a VRRP pair succeeds only if the clients have another node."""
 
 import asyncio
 import contextlib
+import time
 
 import pytest
-from lab.jobs.site import VIPS, Site
+from lab.jobs.site import SERVERS, VIPS, Site
 
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.library import Control, KeepaliveError
@@ -30,38 +31,76 @@ def drain_the_peer(pair):
     assert (done.returncode, done.stdout.splitlines()[-1]) == (0, "no longer announced"), done
 
 
-def test_without_a_successor_the_drain_ends_and_fails_also_when_it_is_repeated_at_once(pair):
-    drain_the_peer(pair)
-    for line in (DRAIN, DRAIN, "drain --node --wait 1s --json"):
-        done = pair.command(0, line)
-        assert (done.returncode, "no other node was heard" in done.stderr) == (1, True), done
-        assert reasons(pair, 0) == []
-    pair.wait_served(dict.fromkeys(VIPS, 0))
+def serves_throughout(pair, line, services=tuple(VIPS)):
+    """Run a command on the first node, and require that every client is served meanwhile."""
+    with pair.start_command(0, line) as process:
+        while process.poll() is None:
+            assert all(map(pair.request, services))
+            time.sleep(0.05)
+        return process.returncode, process.stderr.read()
 
+
+@pytest.mark.parametrize("target", ["--node", f"--vip {VIPS['shop']}"])
+def test_without_a_successor_a_plain_drain_is_refused_and_loses_no_client(pair, target):
+    drain_the_peer(pair)
+    pair.wait_served(dict.fromkeys(VIPS, 0))
+    status, errors = serves_throughout(pair, f"drain {target}")
+    assert (status, "no other node has taken over" in errors, reasons(pair, 0)) == (1, True, [])
+    assert errors.index("repair the peer") < errors.index("lone node use --force")
+
+    assert pair.command(1, "undrain --node --reason job").returncode == 0
+    pair.wait_served(pair.masters)  # no offer is left
+    assert pair.command(0, f"drain {target}").returncode == 0
+    pair.wait_served({"shop": 1})
+    assert pair.get(0, "/v1/vrrp")["instances"][0]["state"] == "FAULT"
+
+
+def test_force_needs_no_successor_and_nor_does_a_node_that_serves_nothing(pair):
+    drain_the_peer(pair)
     assert pair.command(0, f"{DRAIN} --force").returncode == 0
     pair.forget_neighbours()
     assert [pair.request(service) for service in VIPS] == [None, None]
-    done = pair.command(0, f"{DRAIN}2")
-    assert (done.returncode, "keepalive-ctl undrain --node --reason job\n" in done.stderr) == (1, True), done
-    assert reasons(pair, 0) == ["job"]
+    assert pair.command(0, f"{DRAIN}2").returncode == 0
+    assert reasons(pair, 0) == ["job", "job2"]
 
 
-def test_the_drain_ends_although_its_command_or_block_is_cancelled(pair):
+def test_a_refusal_names_the_instances_that_have_moved(tmp_path):
+    with contextlib.closing(Site(tmp_path, "new-pair")) as pair:
+        assert pair.command(1, f"drain --vip {VIPS['blog']}").returncode == 0
+        status, errors = serves_throughout(pair, DRAIN, ["blog"])
+        assert (status, "vrrp_instance blog within" in errors, "shop has moved" in errors) == (1, True, True)
+        pair.wait_served(pair.masters)
+
+
+def test_of_two_nodes_that_are_drained_at_once_one_stays(pair):
+    with pair.start_command(0, DRAIN) as first, pair.start_command(1, DRAIN) as second:
+        statuses = [first.wait(60), second.wait(60)]
+    assert 1 in statuses
+    assert [bool(reasons(pair, node)) for node in pair.nodes] == [not status for status in statuses]
+    for service in VIPS:
+        assert statuses[pair.observe(service)[0]] == 1
+
+
+def test_a_cancelled_drain_leaves_nothing_pending(pair):
     drain_the_peer(pair)
-    with pair.start_command(0, DRAIN) as process:
-        assert "drained" in process.stdout.readline()
-        process.kill()
-    pair.wait_served(dict.fromkeys(VIPS, 0))
 
-    async def patch(timeout):
-        async with asyncio.timeout(timeout), Control(pair.daemons[0].control).drained(node=True, wait=30):
+    async def patch():
+        async with asyncio.timeout(1), Control(pair.daemons[0].control).drained(node=True):
             pytest.fail("the block must not run")
 
-    with pytest.raises(KeepaliveError, match="no other node was heard"):
-        asyncio.run(patch(None))
     with pytest.raises(TimeoutError):
-        asyncio.run(patch(1))
-    pair.wait_served(dict.fromkeys(VIPS, 0))
+        asyncio.run(patch())
+    assert pair.command(1, "undrain --node --reason job").returncode == 0
+    pair.wait_served(pair.masters)
+    assert reasons(pair, 0) == []
+
+
+def test_a_backup_cannot_wait_for_the_connections_of_a_server(pair):
+    line = f"drain {SERVERS[0]} --wait 30s --service"
+    assert pair.command(0, f"{line} shop").returncode == 0
+    done = pair.command(0, f"{line} blog")
+    assert (done.returncode, "the master of vrrp_instance blog" in done.stderr) == (1, True), done
+    assert pair.command(0, f"{line} blog --local").returncode == 0
 
 
 def test_a_later_failure_of_the_successor_leaves_the_drain(pair):
@@ -85,12 +124,9 @@ def test_a_master_that_has_never_heard_its_peer_needs_a_successor_too(tmp_path):
         assert [row["has_heard_peer"] for row in pair.get(0, "/v1/vrrp")["instances"]] == [False, False]
         done = pair.command(0, DRAIN)
         assert (done.returncode, reasons(pair, 0)) == (1, []), done
-        assert done.stderr.index("repair the peer") < done.stderr.index("--force")
-        with pytest.raises(KeepaliveError, match="right for a lone node"):
-            asyncio.run(Control(pair.daemons[0].control).drain(node=True, wait=1))
         pair.wait_served(pair.masters)
 
-        assert pair.command(1, "undrain --node").returncode == 0
+        assert pair.command(1, "undrain --node --reason job").returncode == 0
         assert pair.command(0, DRAIN).returncode == 0
         pair.wait_served(dict.fromkeys(VIPS, 1))
 
@@ -111,7 +147,7 @@ def test_a_sync_group_has_a_successor_once_any_member_hears_one(pair):
     peer.config.write_text(peer.config.read_text().replace("virtual_router_id 2", "virtual_router_id 3"))
     peer.reload_and_wait()
     done = pair.command(0, DRAIN)
-    assert (done.returncode, "vrrp_instance blog" in own.tail()) == (1, True), done
+    assert (done.returncode, "vrrp_instance blog" in done.stderr) == (1, True), done
 
     own.config.write_text(own.config.read_text() + "vrrp_sync_group all {\ngroup {\nshop\nblog\n}\n}\n")
     own.reload_and_wait()
@@ -122,10 +158,10 @@ def test_a_sync_group_has_a_successor_once_any_member_hears_one(pair):
 
 def test_an_address_that_is_drained_on_both_nodes_needs_no_successor(pair):
     for node in pair.nodes:
-        assert pair.command(node, f"drain --vip {VIPS['blog']} --wait 30s").returncode == 0
+        assert pair.command(node, f"drain --vip {VIPS['blog']} --wait 30s --force").returncode == 0
     assert pair.command(0, DRAIN).returncode == 0
     pair.wait_served({"shop": 1})
-    assert pair.command(0, "undrain --node").returncode == 0
+    assert pair.command(0, "undrain --node --reason job").returncode == 0
     pair.wait_served({"shop": 0})
 
 
@@ -141,21 +177,15 @@ def test_a_program_waits_until_its_node_is_master(pair):
     assert pair.observe("blog")[0] == 0
 
 
-def test_a_repeated_drain_listens_anew_and_leaves_the_earlier_one(pair):
-    assert pair.command(0, DRAIN).returncode == 0
-    assert pair.command(1, f"{DRAIN} --force").returncode == 0
-    for _ in range(2):
-        done = pair.command(0, DRAIN.replace("30s", "1s"))
-        assert (done.returncode, "this node stays out" in done.stderr) == (1, True), done
-        assert reasons(pair, 0) == ["job"]
-        pair.daemons[0].stop()
-        pair.daemons[0].start_and_wait()
-
-
-def test_a_restart_during_the_watch_ends_the_drain(pair):
+def test_a_restart_during_the_offers_leaves_no_drain(pair):
     drain_the_peer(pair)
+
+    def offers():
+        return pair.get(0, "/v1/vrrp")["instances"][0]["statistics"]["pri_zero_sent"]
+
+    before = offers()
     with pair.start_command(0, DRAIN) as process:
-        assert "drained" in process.stdout.readline()
+        eventually(lambda: offers() > before, within=60, what="an offer")
         pair.daemons[0].stop()
         assert process.wait(timeout=60) != 0
     pair.daemons[0].start_and_wait()

@@ -85,7 +85,7 @@ async def test_a_name_that_selects_nothing_is_an_error(start, daemon):
 
 
 @pytest.mark.slow
-async def test_overrides(start, daemon, tmp_path):
+async def test_overrides(start, daemon):
     await start()
     await daemon.weight(A, 7)
     await daemon.disable(B, reason="disk")
@@ -93,9 +93,10 @@ async def test_overrides(start, daemon, tmp_path):
     for _ in range(2):
         await daemon.enable(A)
     assert await weights(daemon) == [1, None]
-    with pytest.raises(RequestRejected) as error:
-        await asyncio.to_thread(Client(str(tmp_path / "control")).delete, "/v1/overrides", server=A)
-    assert B not in str(error.value)
+    with pytest.raises(RequestRejected, match=f"keepalive-ctl enable {B} --reason disk"):
+        await daemon.weight([A, B], 3)
+    await daemon.enable(B, reason="disk")
+    assert await weights(daemon) == [3, 3]
 
 
 @pytest.mark.slow
@@ -108,9 +109,10 @@ async def test_a_drain_ends_only_itself(start, daemon, reason):
         await succeed_in_block(daemon)
     assert await weights(daemon) == [None, 1]
     if reason:  # the failed drain could not take the reason of the disable
+        _, failed = (await daemon.get("/v1/overrides"))["overrides"]
         with pytest.warns(OverrideWarning):
-            await daemon.undrain(A)
-    await daemon.enable(A)
+            await daemon.undrain(A, reason=failed["reason"])
+    await daemon.enable(A, reason=reason)
     async with daemon.drained(A, reason="deployment"):
         with pytest.warns(OverrideWarning, match="still holds: .*drained"):
             await succeed_in_block(daemon)
@@ -149,7 +151,8 @@ async def test_a_failed_block_does_not_renew_a_drain_that_an_operator_has_ended(
 
     async def deploy():
         async with daemon.drained(A):
-            await daemon.undrain(A)
+            (row,) = (await daemon.get("/v1/overrides"))["overrides"]
+            await daemon.undrain(A, reason=row["reason"])
             raise ZeroDivisionError
 
     with pytest.raises(ZeroDivisionError):
@@ -161,17 +164,16 @@ async def test_a_failed_block_does_not_renew_a_drain_that_an_operator_has_ended(
 async def test_undrain_warns_while_another_drain_stays(start, daemon):
     await start()
     await daemon.drain(A, service="shop", reason="job 101")
-    for _ in range(2):
-        with pytest.warns(OverrideWarning, match="--reason 'job 101'"):
-            await daemon.undrain(A)
-        await daemon.drain(A, reason="job 102")
+    await daemon.drain(A, reason="job 102")
+    with pytest.warns(OverrideWarning, match="--reason 'job 101'"):
+        await daemon.undrain(A, reason="job 102")
 
 
 @pytest.mark.slow
 async def test_a_reason_that_ends_none_of_the_overrides_is_an_error(start, daemon):
     await start()
     await daemon.drain(A, reason="disk")
-    with pytest.raises(RequestRejected, match="'disk' stays"):
+    with pytest.raises(RequestRejected, match="--reason disk"):
         await daemon.undrain(A, reason="dsik")
     for _ in range(2):
         await daemon.undrain(A, reason="disk")
@@ -186,7 +188,7 @@ async def test_a_drain_outlasts_an_exception_and_a_cancellation(start, daemon):
             raise ZeroDivisionError
     assert "stays" in error.value.__notes__[0]
     assert await weights(daemon) == [0, 1]
-    await daemon.undrain(A)
+    await daemon.undrain(A, reason="drained by a program")
     entered = asyncio.Event()
 
     async def deploy():

@@ -6,6 +6,7 @@ limited to some services; for them, `call.host` knows only those services.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py import shapes
@@ -54,32 +55,48 @@ KEEP_OTHERS: Final = Field(
     name="keep_others",
     type="boolean",
     default=False,
-    doc="Replace an existing override only if its reason is the same. Without this field, a weight also "
-    "replaces its author's earlier weight, and a weight or `disable` without a reason replaces a drain.",
+    doc="Without this field, the weight of a token also replaces its earlier weight that has another reason.",
 )
 SUCCESSOR_SECONDS: Final = Field(
     name="successor_seconds",
     type="number",
     default=0.0,
     least=0,
-    doc="With `node`: end this drain if no other node takes the VRRP instances over. An instance that cannot "
-    "listen keeps trying for at least this time. The list has the result in `successor`. 0: no watch.",
+    doc="Has no effect: each drain without `force` waits for a VRRP successor.",
 )
+WAIT_SECONDS: Final = Field(
+    name="wait_seconds",
+    type="number",
+    default=0.0,
+    least=0,
+    most=MAX_DURATION,
+    doc="How long the caller will wait for the drain of a server. UDP flows that are still sending go on "
+    "for this time, unless their service has a `drain_timeout`.",
+)
+SERVERS: Final = replace(SERVER, doc=f"{SERVER.doc} Separate several servers by commas.")
 ONLY_REASON: Final = Field(
-    name="reason", default="", doc="Remove only the override with this reason.", example="disk is replaced"
+    name="reason",
+    default="",
+    doc="Remove the overrides with this reason. Default: those without one, and a token's own.",
+    example="disk is replaced",
+)
+CREATED_AT: Final = Field(
+    name="created_at", type="number", doc="Remove only the override that the list shows with this time."
 )
 PREFER: Final = Field(
     name="prefer",
-    default="drain",
+    default="disable",
     choices=ACTION.choices,
-    doc="If the server has several overrides and no `reason` is given, remove one with this action.",
+    doc="What ends without a `reason`. drain: the drain, as by `undrain`; disable: the drain and the "
+    "disable, or else the weight, as by `enable`; weight: the weight.",
 )
 FORCE: Final = Field(
     name="force",
     type="boolean",
     default=False,
-    doc="Set the override even if no server would be left for new connections, if another node is out of "
-    "service, or if DPVS would treat open connections differently than the action promises.",
+    doc="Set the override even if no server would be left for new connections, if no other node takes "
+    "over, if another node is out of service, or if DPVS would treat open connections differently than "
+    "the action promises.",
 )
 LOCAL: Final = Field(
     name="local",
@@ -100,7 +117,7 @@ async def show(call: Call) -> Response:
 
 def author(call: Call) -> str:
     """Return the caller, and the person who uses its account."""
-    person = call.body["on_behalf_of"]
+    person = call.query.get("on_behalf_of") or call.body.get("on_behalf_of")
     name = call.caller.name
     return f"{name} for {person}" if person else name
 
@@ -110,7 +127,7 @@ async def create(call: Call) -> Response:
 
 
 async def delete(call: Call) -> Response:
-    return await call.host.delete_override(call.query, call.caller.name)
+    return await call.host.delete_override({**call.query, "by_token": call.caller.is_token}, author(call))
 
 
 OVERRIDES: Final = (
@@ -131,12 +148,13 @@ OVERRIDES: Final = (
         method="POST",
         path="/v1/overrides",
         summary="Drain, disable or weight a real server; drain a virtual address or the node.",
-        answer="The new and the replaced overrides, and whether they are applied and saved for a restart.",
+        answer="The new and the replaced overrides, and whether they are applied and saved for a restart. "
+        "A weight for a server that stays out is set, and answered with the error `still-out`.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
         body=(
-            ACTION, SERVER, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF,
-            SUCCESSOR_SECONDS,
+            ACTION, SERVERS, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF,
+            WAIT_SECONDS, SUCCESSOR_SECONDS,
         ),
         handler=create,
         errors=(404, 409, 503, 504),
@@ -146,11 +164,12 @@ OVERRIDES: Final = (
         path="/v1/overrides",
         summary="Remove the override of a server, an address or the node.",
         answer="The removed and the kept overrides, the drains that still keep the target out, and whether "
-        "the removal is saved for a restart.",
+        "the removal is saved for a restart. Where the commands exit with 5 because nothing has ended, or "
+        "because an override without a reason remains, these fields are in the error `still-out`.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
-        query=(SERVER, SERVICE, VIP, NODE, LOCAL, ONLY_REASON, PREFER),
+        query=(SERVERS, SERVICE, VIP, NODE, LOCAL, ONLY_REASON, PREFER, CREATED_AT, BEHALF),
         handler=delete,
-        errors=(404, 503, 504),
+        errors=(404, 409, 503, 504),
     ),
 )  # fmt: skip

@@ -6,19 +6,19 @@ different reasons. `control_backend` passes the requests here, and `Node.drains`
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from keepalive_py import shapes
-from keepalive_py.control.ending_command import ending_command
 from keepalive_py.control.event_log import EventLog
-from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
-from keepalive_py.daemon.overrides.refusals import no_such_reason, too_many_overrides
+from keepalive_py.control.http.errors import bad_request, not_found, unavailable
+from keepalive_py.daemon.overrides.refusals import still_out, too_many_overrides
 from keepalive_py.daemon.overrides.successors import Successors
-from keepalive_py.health.actors import exceeds_limit, reason_to_end
+from keepalive_py.health.actors import exceeds_limit, may_end
 from keepalive_py.net import Address, parse_address
-from keepalive_py.node.addresses import ExportState
+from keepalive_py.node.addresses import ExportState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import ALL, Drain, with_drain
 
@@ -46,7 +46,18 @@ class DrainRequests:
         self._event_log = event_log
         self._successors = successors
 
+    def addresses_of(self, request: Mapping[str, Any]) -> list[HeldAddress]:
+        """Return the addresses that a drain would take away."""
+        name = _name(request)
+        self._require_managed(name)
+        return [
+            held
+            for held in self._node.addresses()
+            if name == ALL or name in map(str, (held.address, *held.moves_with))
+        ]
+
     async def create(self, request: Mapping[str, Any], by: str) -> Json:
+        """Drain, but without `force` only when the VRRP instances have successors."""
         if request["action"] != "drain" or request["weight"] is not None:
             raise bad_request(
                 "bad-target",
@@ -54,54 +65,79 @@ class DrainRequests:
             )
         name = _name(request)
         self._require_managed(name)
-        successor_seconds = request.get("successor_seconds")
-        if name == ALL:
-            await self._successors.note_instances()
-        now = time.time()
-        expires_at = now + request["seconds"] if request["seconds"] else 0.0  # 0: never
-        drain = Drain(by, request["reason"], now, expires_at, bool(request.get("keep_others")))
-        present = self._node.drains.all_of(name, now)
-        after = with_drain(present, drain)
-        if exceeds_limit(present, after, by, by_token=bool(request.get("by_token"))):
-            raise too_many_overrides(_describe(name), by)
-        replaced = [other for other in present if other.reason == drain.reason]
-        self._node.drains.set(name, after)
-        if name == ALL and successor_seconds:
-            self._successors.watch(drain, successor_seconds, replaced)
+        self._after(name, request, by)  # refuses a drain too many before anything moves
+        address = None if name == ALL else parse_address(name)
+        with contextlib.ExitStack() as stack:
+            has_successor = False
+            if not request["force"]:
+                stack.enter_context(self._successors.offering(address))
+                has_successor = await self._successors.wait(address)
+            present = self._node.drains.all_of(name, time.time())
+            *others, drain = self._after(name, request, by)
+            self._node.drains.set(name, [*others, drain])
+        if has_successor:
+            self._successors.heard = {
+                drain,
+                *(each for _, each in self._all() if each in self._successors.heard),
+            }
         reason = f": {drain.reason}" if drain.reason else ""
         self._event_log.record(
             "address_drained", f"{_describe(name)} drained by {by}{reason}", reason="operator", by=by
         )
         return {
-            "addresses": [{**_as_json(name, drain), "successor": self._successor_of(name, drain)}],
-            "replaced": [_as_json(name, other) for other in replaced],
+            "addresses": [{**_as_json(name, drain), "successor": self._successor_of(drain)}],
+            "replaced": [_as_json(name, other) for other in present if other not in others],
             "persisted": await self._node.drains.save(),
         }
 
+    def _after(self, name: str, request: Mapping[str, Any], by: str) -> list[Drain]:
+        """Return the drains that a name would have after the request, with the new one last."""
+        now = time.time()
+        drain = Drain(
+            by=by,
+            reason=request["reason"],
+            created_at=now,
+            expires_at=now + request["seconds"] if request["seconds"] else 0.0,
+            keep_others=bool(request.get("keep_others")),
+            by_token=bool(request.get("by_token")),
+        )
+        present = self._node.drains.all_of(name, now)
+        after = with_drain(present, drain)
+        if exceeds_limit(present, after, drain):
+            raise too_many_overrides(_describe(name), by)
+        return after
+
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
-        """End the drain with one reason. Drains with other reasons stay, and the answer names them."""
+        """End the drains that the request owns. The answer names the others, and so does the error
+        `still_out`, which comes after the change."""
         name = _name(request)
         drains = self._node.drains.all_of(name, time.time())
         if not drains:
             self._require_managed(name)
-            raise self._nothing_to_delete(name)
-        reason = request.get("reason") or reason_to_end(drains, by)
-        deleted = [drain for drain in drains if drain.reason == reason]
-        remaining = [drain for drain in drains if drain.reason != reason]
-        if not deleted:
-            reasons = [drain.reason for drain in remaining]
-            raise no_such_reason(_describe(name), reason, reasons, self._describe_remaining(name))
-        self._node.drains.set(name, remaining)
-        text = f"Drain of {_describe(name)} ended by {by}" + "".join(
-            f"; still {drain}" for drain in remaining
-        )
-        self._event_log.record("address_undrained", text, reason="operator", by=by)
-        await self._node.drains.save()
-        return {
+        reason = request.get("reason") or ""
+        deleted = [
+            drain
+            for drain in drains
+            if may_end(drain, reason, by, by_token=bool(request.get("by_token")))
+            and request.get("created_at") in (None, drain.created_at)
+        ]
+        if deleted:
+            remaining = [drain for drain in drains if drain not in deleted]
+            self._node.drains.set(name, remaining)
+            text = f"Drain of {_describe(name)} ended by {by}"
+            text += "".join(f"; still {drain}" for drain in remaining)
+            self._event_log.record("address_undrained", text, reason="operator", by=by)
+            await self._node.drains.save()
+        reply: Json = {
             "deleted": [_as_json(name, drain) for drain in deleted],
-            **self._describe_remaining(name, ended_reason=reason),
+            **self._describe_remaining(name, ended_reason=reason if deleted else None),
             "persisted": not self._node.drains.has_failed,
         }
+        rest = reply["kept"] + reply["prevailing"]
+        is_plain = not reason and request.get("created_at") is None
+        if (rest and not deleted) or (is_plain and any(not row["reason"] for row in reply["still_drained"])):
+            raise still_out([_describe(name)], rest, reply)
+        return reply
 
     def _describe_remaining(self, name: str, ended_reason: str | None = None) -> Json:
         """Return the fields that describe the drains which a deletion has left.
@@ -132,13 +168,9 @@ class DrainRequests:
             "still_drained": kept + prevailing if is_drained else [],
         }
 
-    def _nothing_to_delete(self, name: str) -> ApiError:
-        remaining = self._describe_remaining(name)
-        if not remaining["prevailing"]:
-            return ApiError(404, "not-found", f"{_describe(name)} is not drained", "", remaining)
-        other = remaining["prevailing"][0]
-        text = f"{_describe(name)} has no drain of its own, but {_describe(other['vip'] or ALL)} is drained"
-        return ApiError(404, "not-found", text, f"to end that drain: {ending_command(other)}", remaining)
+    def _all(self) -> list[tuple[str, Drain]]:
+        drains = self._node.drains
+        return [(name, drain) for name in drains.current for drain in drains.all_of(name, time.time())]
 
     def describe(self) -> list[shapes.Json]:
         """Return all drains, each with the state of its addresses, of their export by BGP, and of the
@@ -146,23 +178,26 @@ class DrainRequests:
         states = {str(address): state.value for address, state in self._node.states().items()}
         exports = self._describe_exports(states)
         described: list[shapes.Json] = []
-        for name in self._node.drains.current:
-            for drain in self._node.drains.all_of(name, time.time()):
-                row = _as_json(name, drain)
-                row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
-                row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
-                row["successor"] = self._successor_of(name, drain)
-                described.append(row)
+        for name, drain in self._all():
+            row = _as_json(name, drain)
+            row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
+            row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
+            row["successor"] = self._successor_of(drain)
+            described.append(row)
         return described
 
-    def _successor_of(self, name: str, drain: Drain) -> Json | None:
-        return self._successors.result_for(drain) if name == ALL else None
+    def _successor_of(self, drain: Drain) -> Json | None:
+        return {"state": "heard", "evidence": ""} if drain in self._successors.heard else None
 
-    def _describe_exports(self, states: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    def _describe_exports(self, states: Mapping[str, str]) -> dict[str, Json]:
         """Return by address whether BGP still exports it. `states` has the addresses that this node
         manages."""
-        exports = {
-            str(managed.address): {"state": managed.export.state.value, "evidence": managed.export.evidence}
+        exports: dict[str, Json] = {
+            str(managed.address): {
+                "state": managed.export.state.value,
+                "evidence": managed.export.evidence,
+                "is_unanswered": managed.export.is_unanswered,
+            }
             # Several features can manage one address. The list is reversed so that the first of them wins in
             # the dict.
             for managed in reversed(self._node.addresses())
@@ -171,7 +206,11 @@ class DrainRequests:
         for vip in map(str, self._unmanaged_exports()):
             if vip not in states:
                 evidence = f"{vip} is still exported, and in no `prefix` of bgp_announcer"
-                exports[vip] = {"state": ExportState.NOT_VERIFIED.value, "evidence": evidence}
+                exports[vip] = {
+                    "state": ExportState.NOT_VERIFIED.value,
+                    "evidence": evidence,
+                    "is_unanswered": False,
+                }
         return exports
 
     def _require_managed(self, name: str) -> None:
@@ -204,6 +243,7 @@ def _as_json(name: str, drain: Drain) -> Json:
         "created_at": drain.created_at,
         "expires_at": drain.expires_at,
         "keep_others": drain.keep_others,
+        "by_token": drain.by_token,
     }
 
 

@@ -12,20 +12,26 @@ which virtual servers the caller may see: a *team* is an API token that is limit
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from keepalive_py import shapes
 from keepalive_py.cluster.membership import Membership
+from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.overrides.cluster_drains import drain_name
 from keepalive_py.daemon.overrides.remaining import Remaining, count_remaining, read_counters
+from keepalive_py.daemon.overrides.successors import Successors
 from keepalive_py.daemon.overrides.targets import ALL_SERVICES, Targets, matches_server
+from keepalive_py.daemon.overrides.udp_flows import UdpFlows
 from keepalive_py.daemon.status.snapshot import SnapshotContext, server_counters, slots_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.override import Action, Key, Override, Overrides
+from keepalive_py.net import Address
 from keepalive_py.plan.selection import Selector
 from keepalive_py.system.switch_interval import TimeSlice
+from keepalive_py.vrrp.component import InstanceView
 
 __all__ = ["OverrideListing"]
 
@@ -33,13 +39,22 @@ COUNTED: Final = ("active_connections", "inactive_connections")
 
 
 class OverrideListing:
-    """The list as one caller sees it. `membership` is None outside a cluster."""
+    """The list as one caller sees it. `membership` is None outside a cluster, and `names` unless the caller
+    is a team."""
 
-    def __init__(self, balancer: LoadBalancer, membership: Membership | None, targets: Targets) -> None:
+    def __init__(
+        self,
+        balancer: LoadBalancer,
+        membership: Membership | None,
+        names: frozenset[str] | None,
+        components: Components,
+    ) -> None:
         self._balancer = balancer
         self._membership = membership
         self._store = balancer.overrides
-        self._targets = targets
+        self._targets = Targets(balancer, names)
+        self._successors = components.get(Successors)
+        self._udp_flows = components.get(UdpFlows)
 
     async def describe(self, context: SnapshotContext, selector: Selector) -> list[shapes.ListedOverride]:
         """Return the overrides, each with the number of its servers and of their connections."""
@@ -51,6 +66,8 @@ class OverrideListing:
         has_counts = all(counted.knows_open_connections for counted in context.counters.values())
         selected = self._select_overrides(overrides, selector, counts)
         remaining_of_selected = await self._count_remaining(selected, context)
+        has_own_drain = any(each.action is Action.DRAIN and not each.cluster for each in selected)
+        elsewhere = await self._successors.mastered_elsewhere() if has_own_drain else []
         return [
             {
                 **override.as_json(),
@@ -62,8 +79,22 @@ class OverrideListing:
                 "inactive_connections": counts[override.key]["inactive_connections"] if has_counts else None,
                 "remaining": remaining.connections,
                 "obstacle": remaining.blocker,
+                "flows_cut": self._udp_flows.cut_by(override, self._targets.visible_services),
+                "mastered_elsewhere": self._instances_with(override, elsewhere),
             }
             for override, remaining in zip(selected, remaining_of_selected, strict=True)
+        ]
+
+    def _instances_with(self, override: Override, instances: Sequence[InstanceView]) -> list[str]:
+        """Return the instances that have an address of the services of a drain that only this node has."""
+        if not instances or override.cluster or override.action is not Action.DRAIN:
+            return []
+        config = self._balancer.running.config
+        services = {service.vs.identity: service.vs for service, _ in self._targets.under(override.key)}
+        return [
+            view.name
+            for view in instances
+            if any(_may_have(vs, address, config) for vs in services.values() for address in view.addresses)
         ]
 
     def _select_overrides(
@@ -141,3 +172,11 @@ class OverrideListing:
                 counters = server_counters(server.rs, vs_slots, context) or {}
                 counts[override.key].update(servers=1, **{name: counters.get(name) or 0 for name in COUNTED})
             await time_slice.checkpoint()
+
+
+def _may_have(vs: VirtualServer, address: Address, config: Config) -> bool:
+    """Tell whether clients of a virtual server may come to this address. A firewall mark can match any."""
+    if vs.endpoint is not None:
+        return vs.endpoint.address == address
+    ranges = [member.addresses for member in config.members_of(vs)]
+    return not ranges or any(addresses is None or address in addresses for addresses in ranges)

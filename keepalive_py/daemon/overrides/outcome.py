@@ -3,44 +3,46 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.health.decision import State, state_and_weight, tier_of
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Action, Key, Override, Overrides
+from keepalive_py.health.override import Action, Override, Overrides
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.plan.desired import place_in, slots
 
-__all__ = ["idle_servers", "is_in_table", "remaining_overrides"]
+__all__ = ["Servers", "applying", "covering", "idle_servers", "is_in_table", "remaining_overrides"]
 
 Servers = Sequence[tuple[ServiceState, ServerState]]
 
 
-def remaining_overrides(overrides: Overrides, keys: Sequence[Key], servers: Servers) -> dict[str, Any]:
+def covering(overrides: Overrides, servers: Servers) -> list[Override]:
+    found = (overrides.covering(service.vs, server.rs.endpoint) for service, server in servers)
+    return list(dict.fromkeys(override for of_server in found for override in of_server))
+
+
+def applying(overrides: Overrides, servers: Servers) -> list[Override | None]:
+    return list(dict.fromkeys(overrides.of(service.vs, server.rs.endpoint) for service, server in servers))
+
+
+def remaining_overrides(
+    overrides: Overrides, kept: list[Override], servers: Servers
+) -> dict[str, list[Override]]:
     """Return the fields that describe the overrides which a deletion has left.
 
-    `kept` are the overrides of the `keys`, and `prevailing` those in force on any of the `servers`.
+    `kept` are those within its scope, and `prevailing` those in force on any of the `servers`.
     `still_drained` has the drains that keep the target out, and is empty if one of its servers is neither
-    drained nor disabled. `still_disabled` has such disables, and in any case the `kept` ones in force.
+    drained nor disabled. `still_disabled` has such disables, and in any case the `kept` ones.
     """
-    kept = [override for key in keys for override in overrides.all_of(key)]
-    applying = [overrides.of(service.vs, server.rs.endpoint) for service, server in servers]
-    is_out = all(override is not None and override.action is not Action.WEIGHT for override in applying)
-    is_disabled = not servers or any(each is not None and each.action is Action.DISABLE for each in applying)
-
-    def in_force(action: Action) -> list[Override]:
-        if not servers:  # The server is in no pool now. Its overrides apply again when it returns.
-            return [override for override in kept if override.action is action]
-        found = (overrides.keeping_out(service.vs, server.rs.endpoint, action) for service, server in servers)
-        return list(dict.fromkeys(override for of_server in found for override in of_server))
-
-    disables = in_force(Action.DISABLE) if is_disabled else []
+    in_force = applying(overrides, servers)
+    is_out = all(override is not None and override.action is not Action.WEIGHT for override in in_force)
+    # A server may be in no pool now. Its overrides apply again when it returns.
+    left = covering(overrides, servers) if servers else kept
     return {
-        "kept": [override.as_json() for override in kept],
-        "prevailing": [override.as_json() for override in dict.fromkeys(applying) if override is not None],
-        "still_drained": [drain.as_json() for drain in in_force(Action.DRAIN)] if is_out else [],
-        "still_disabled": [each.as_json() for each in disables if is_out or each in kept],
+        "kept": kept,
+        "prevailing": [override for override in in_force if override is not None],
+        "still_drained": [each for each in left if each.action is Action.DRAIN and is_out],
+        "still_disabled": [each for each in (left if is_out else kept) if each.action is Action.DISABLE],
     }
 
 

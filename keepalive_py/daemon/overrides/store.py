@@ -4,6 +4,10 @@ An override drains or disables a real server, or sets its weight, without an edi
 `key` is its target: a service and a server. A target can have several overrides with different reasons, of
 which one prevails. `Overrides.by_key` has that one, and `all_of` lists them all, the prevailing one first.
 
+An override that was given by the `name` of a service has a key for each address of that name. When the name
+gains an address, the override is copied to it. The addresses that each name had are saved too, so that an
+edit while the daemon is stopped counts, and an override that was ended for one address stays ended there.
+
 Overrides are in `overrides.json` of the state directory. Without a state directory they end with this
 process, and the control API says so.
 """
@@ -12,13 +16,15 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, ClassVar, Final
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.virtual_server import ServiceIdentity
-from keepalive_py.config.model import Config
+from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.control.event_log import EventLog
+from keepalive_py.control.http.errors import ApiError
 from keepalive_py.health.membership import assign_overrides
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Key, Override, Overrides, from_json
@@ -43,6 +49,14 @@ MAX_NAMED: Final = 5  # replaced overrides in one line of the log
 TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
 
 
+Labels = dict[str, list[str]]  # the virtual servers of each `name`, as keys spell them
+
+
+class Saved(NamedTuple):
+    overrides: list[Override]
+    labels: Labels
+
+
 class OverrideStore(Component):
     """The component that holds this node's overrides.
 
@@ -62,16 +76,19 @@ class OverrideStore(Component):
         self.emptied: set[ServiceIdentity] = set()  # services that overrides have left without a server
         self.unsaved = False  # a restart would find other overrides than apply now
         self.is_persistent = bool(state)  # a StateDirectory without a path is false
+        # Hooks that the daemon sets: one writes overrides to the cluster, and the other follows UDP drains.
+        self.share: Callable[[list[Override]], Awaitable[None]] | None = None
+        self.on_assigned: Callable[[ServiceState], None] = lambda service: None
         self._state = state
         self._event_log = event_log
         self._on_change = on_change
         self._clock = clock
         self._loaded = False
         self._late_restore: asyncio.Task[None] | None = None
-        # The drains in their grace time: the server's UDP flows go on until `ends_flows_at`.
-        self._in_grace: list[Override] = []
+        self._labels: Labels = {}  # as of the last configuration
+        self._copies: list[Override] = []  # made for a configuration that `configure` has not seen yet
         self._write_lock = asyncio.Lock()
-        self._writes: set[asyncio.Task[bool]] = set()
+        self._writes: set[asyncio.Task[Any]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
         self._retry_delay = 0.0  # seconds until the next attempt to save
@@ -81,9 +98,9 @@ class OverrideStore(Component):
         if self._loaded:
             return
         self._loaded = True
-        loading = self._state.start_load(FILE, parse_overrides)
+        loading = self._state.start_load(FILE, _parse_saved)
         if await loading.wait_async():
-            self._restore(loading.result() or [])
+            self._restore(loading.result() or Saved([], {}))
         else:
             # The disk is slow. Do not delay the start, and apply the overrides when they arrive.
             self._late_restore = start_task(self._restore_late(loading), self.name)
@@ -91,16 +108,25 @@ class OverrideStore(Component):
     async def configure(self, config: Config) -> None:
         if self.emptied:
             self.emptied &= {vs.identity for vs in config.virtual_servers}
+        before = self._labels_in_use()
+        self._labels = {name: [] for name in before}
+        for vs in config.virtual_servers:
+            if vs.name:
+                self._labels.setdefault(vs.name, []).append(vs_name(vs))
+        copies, self._copies = self._copies, []
+        if copies or self._labels_in_use() != before:
+            self._start_write(self._save_copies(copies))
 
-    async def _restore_late(self, loading: disk.Job[list[Override] | None]) -> None:
-        if restored := self._restore(await loading.result_whenever() or []):
+    async def _restore_late(self, loading: disk.Job[Saved | None]) -> None:
+        if restored := self._restore(await loading.result_whenever() or Saved([], {})):
             await self._apply(restored)
 
-    def _restore(self, saved: Iterable[Override]) -> list[Override]:
+    def _restore(self, saved: Saved) -> list[Override]:
         """Add the saved overrides that no newer one has replaced, and return them."""
         now = self._clock()
         by_key: dict[Key, list[Override]] = {}
-        for override in saved:
+        self._labels = {**saved.labels, **self._labels}
+        for override in saved.overrides:
             is_replaced = any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
             if override.is_active(now) and not is_replaced:
                 by_key.setdefault(override.key, []).append(override)
@@ -129,7 +155,41 @@ class OverrideStore(Component):
 
     def assign(self, service: ServiceState) -> None:
         """Give the real servers of a service their overrides."""
+        self._extend_to(service.vs)
         assign_overrides(service, self.overrides, self._clock())
+        self.on_assigned(service)
+
+    def _extend_to(self, vs: VirtualServer) -> None:
+        """If a name has gained this virtual server, copy the overrides that were given by that name.
+
+        A copy applies on this node at once, and does not depend on etcd; `_save_copies` then shares it.
+        """
+        labels = self._labels.get(vs.name or "")
+        if labels is None or vs_name(vs) in labels:
+            return
+        labels.append(vs_name(vs))
+        named = [override for override in self.overrides if override.given_as == vs.name]
+        for override in sorted(named, key=lambda override: override.created_at, reverse=True):
+            copy = replace(override, service=vs_name(vs), makes_exception=False)
+            present = self.overrides.all_of(copy.key)
+            if not any(replace(copy, cluster=other.cluster).replaces(other) for other in present):
+                self.overrides.set(copy.key, [*present, replace(copy, cluster=False)])
+                self._copies.append(copy)
+                self._report("override_set", f"Override extended: {_describe(copy)}", **_subject(copy))
+
+    def _labels_in_use(self) -> Labels:
+        names = {override.given_as for override in self.overrides}
+        return {name: self._labels[name] for name in sorted(names & self._labels.keys())}
+
+    async def _save_copies(self, copies: list[Override]) -> None:
+        await self._save()
+        present = set(self.overrides)
+        shared = [copy for copy in copies if copy.cluster and replace(copy, cluster=False) in present]
+        if shared and self.share is not None:
+            try:
+                await self.share(shared)
+            except ApiError as error:
+                log.event(f"Extended overrides apply only on this node: {error}")
 
     def report_empty_pool(self, service: ServiceState) -> None:
         """Report when overrides leave a virtual server without a usable server, and when that ends."""
@@ -217,20 +277,10 @@ class OverrideStore(Component):
     # ------------------------------------------------------------ expiry
 
     def _schedule_expiry(self) -> None:
-        """Apply the grace times that have ended, and set the timer for the next expiry or end of a grace
-        time.
-        """
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
             self._expiry_timer = None
-        now = self._clock()
-        grace_ended = [override for override in self._in_grace if override.ends_flows_at <= now]
-        if grace_ended:
-            self._on_change(grace_ended)
-        self._in_grace = self.overrides.in_grace(now)
-        grace_ends = [override.ends_flows_at for override in self._in_grace]
-        next_expiry = self.overrides.next_end()  # None if no override ever expires
-        end = min(filter(None, (next_expiry, *grace_ends)), default=None)
+        end = self.overrides.next_end()
         if end is not None:
             self._wait_until(end)
 
@@ -263,14 +313,17 @@ class OverrideStore(Component):
             # In the stored file, the prevailing override of each target comes last.
             entries: list[Any] = []
             for key in self.overrides.by_key:
-                entries += (override.as_json() for override in reversed(self.overrides.all_of(key)))
-            value = {"overrides": entries}
+                entries += (override.as_stored() for override in reversed(self.overrides.all_of(key)))
+            value = {"overrides": entries, "names": self._labels_in_use()}
             saved = self.is_persistent and await asyncio.to_thread(self._state.save, FILE, value)
         self._on_saved(successful=saved or not self.is_persistent)
         return saved
 
     def _save_soon(self) -> None:
-        task = asyncio.get_running_loop().create_task(self._save())
+        self._start_write(self._save())
+
+    def _start_write(self, write: Coroutine[Any, Any, Any]) -> None:
+        task = asyncio.get_running_loop().create_task(write)
         self._writes.add(task)
         task.add_done_callback(self._writes.discard)
 
@@ -290,6 +343,11 @@ class OverrideStore(Component):
             self._retry_timer = None
         if self.unsaved:
             self._retry_timer = asyncio.get_running_loop().call_later(self._retry_delay, self._save_soon)
+
+
+def _parse_saved(saved: Json) -> Saved:
+    names = typed(saved.get("names", {}), dict)
+    return Saved(parse_overrides(saved), {name: typed(labels, list) for name, labels in names.items()})
 
 
 def parse_overrides(saved: Json) -> list[Override]:

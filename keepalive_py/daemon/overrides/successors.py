@@ -1,149 +1,91 @@
-"""Watches whether another node takes the VRRP instances of a drained node over, for `drain --node --wait`.
+"""Hands VRRP instances over to another node before their addresses are drained.
 
-A *successor* is another node whose adverts show that it is master. A drained instance stays in FAULT even if
-there is none, so a drain beside a peer that is drained or dead leaves the addresses to nobody. The watch ends
-such a drain, and this node becomes master again. It runs in the daemon, so that it also does so after the
-command was killed.
+A drained instance stays in FAULT even if no other node takes over, and a healthy backup is silent, so a
+master cannot tell it from none. So the master first makes *offers*, adverts with priority 0, and goes on
+serving. A *successor* is another node whose adverts then show that it is master. Without one the drain is
+refused.
 
-Only a drain that asks for the watch is ended, and only until a successor was heard once. A later failure of
-the peer must not bring back a node on which somebody is working. So an earlier drain that the watched one has
-replaced returns in its place. A stop of the daemon ends the watched drains too, since their commands fail.
-
-A backup is silent, so a master cannot tell a healthy peer from none before it gives way. Silence afterwards
-always ends the drain, also on a lone node, which needs `--force`. If the silence is deceptive, the operator
-loses the drain, and this node competes for the addresses as it did before.
+Nothing is stored before that, so a request that is refused or cancelled leaves nothing behind. A later
+failure of the successor leaves the drain in force, because somebody may be working on this node.
 """
 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractContextManager
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
-from keepalive_py.control.event_log import EventLog
+from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.overrides.refusals import abbreviate
-from keepalive_py.node.component import Node
-from keepalive_py.node.drains import ALL, Drain
-from keepalive_py.system import log
-from keepalive_py.system.tasks import cancel_and_wait, start_task
+from keepalive_py.net import Address
+from keepalive_py.node.drains import Drain
 from keepalive_py.vrrp.component import InstanceView, VrrpComponent
 
 __all__ = ["Successors"]
 
-POLL_INTERVAL: Final = 0.2  # seconds
-# An instance knows after about six advert intervals whether it hears a master. It cannot listen at all while
-# its link is down, so after this many the result is unknown.
-MAX_INTERVALS: Final = 12
-# The states of a watch, as the API shows them.
-PENDING: Final = "pending"
-HEARD: Final = "heard"
-NOT_VERIFIED: Final = "not_verified"
+POLL_INTERVAL: Final = 0.1  # seconds
+# A successor gets this many advert intervals, but within these seconds. Clients of the API wait for 30 s.
+INTERVALS: Final = 4
+MIN_TIME: Final = 10.0
+MAX_TIME: Final = 25.0
+
+Group = Sequence[InstanceView]  # a sync group, or an instance that is in none
 
 
 class Successors(Component):
-    """The watches of this node's drains. `on_drain_ended` is awaited after a watch has ended its drain."""
+    """Knows which other nodes are master. `heard` has the drains for which one has taken over."""
 
     name: ClassVar[str] = "successors"
 
-    def __init__(
-        self,
-        vrrp: VrrpComponent,
-        node: Node,
-        event_log: EventLog,
-        on_drain_ended: Callable[[], Awaitable[None]],
-    ) -> None:
+    def __init__(self, vrrp: VrrpComponent) -> None:
+        self.heard: set[Drain] = set()
         self._vrrp = vrrp
-        self._node = node
-        self._event_log = event_log
-        self._on_drain_ended = on_drain_ended
-        self._taken_out: set[str] = set()  # the instances that would serve without the drain of the node
-        self._results: dict[Drain, dict[str, str]] = {}
-        self._replaced: dict[Drain, Sequence[Drain]] = {}  # by each drain whose watch is pending
-        self._tasks: set[asyncio.Task[None]] = set()
 
-    async def note_instances(self) -> None:
-        """Before a drain of the node, remember which instances it takes out.
+    async def mastered_elsewhere(self) -> list[InstanceView]:
+        """Return the instances of which another node is master, or may be."""
+        await self._vrrp.refresh()
+        others = (view for view in self._vrrp.views() if view.status.get("state") != "MASTER")
+        return [view for view in others if view.status.get("other_master") is not False]
 
-        A backup counts too, because it may be about to take over, and so does an instance that is starting.
-        So does one that an earlier drain of the node has taken out, or after a restart one that has no other
-        fault.
+    def offering(self, address: Address | None) -> AbstractContextManager[None]:
+        """Offer the instances that a drain of this address, or of the node, takes out."""
+        return self._vrrp.offering(_names(self._groups(address)))
+
+    async def wait(self, address: Address | None) -> bool:
+        """Wait within `offering` until each instance that could serve has a successor. Raises ApiError.
+
+        Return whether any has needed one.
         """
         await self._vrrp.refresh()
-        self._taken_out = {view.name for view in self._vrrp.views() if self._would_serve(view)}
-
-    def _would_serve(self, view: InstanceView) -> bool:
-        if view.status.get("state") in ("MASTER", "BACKUP"):
-            return True
-        if view.status.get("state", "INIT") == "INIT" and not view.status.get("faults"):
-            return True
-        has_no_other_fault = view.status.get("faults", {}).keys() <= {"yield"}
-        return (view.name in self._taken_out or has_no_other_fault) and self._is_out_by_node_drain(view)
-
-    def _is_out_by_node_drain(self, view: InstanceView) -> bool:
-        drained_names = self._node.drains.current
-        own_addresses = set(view.status.get("addresses", ()))
-        for held in self._vrrp.addresses() if drained_names.keys() - {ALL} else ():
-            if str(held.address) in own_addresses and drained_names.keys() & map(str, held.moves_with):
-                return False
-        # The fault "yield" outlasts the drain until the VRRP process has answered.
-        return ALL in drained_names or "yield" in view.status.get("faults", {})
-
-    def watch(self, drain: Drain, seconds: float, replaced: Sequence[Drain]) -> None:
-        """Begin to watch a drain of the node. An instance that cannot listen gets at least `seconds`."""
-        present = self._node.drains.all_of(ALL, time.time())
-        self._results = {other: result for other, result in self._results.items() if other in present}
-        if not self._taken_out:
-            return
-        # A replaced drain that is still watched has not succeeded, and only passes on what it has replaced.
-        self._replaced[drain] = [earlier for old in replaced for earlier in self._replaced.get(old, [old])]
-        self._vrrp.listen_again()
-        self._set_result(drain, PENDING, sorted(self._taken_out))
-        task = start_task(self._run(drain, seconds), self.name)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: self._replaced.pop(drain, None))
-
-    def result_for(self, drain: Drain) -> dict[str, str] | None:
-        """Return the `state` of a drain's watch and its `evidence`, or None if the drain has no watch."""
-        return self._results.get(drain)
-
-    def _set_result(self, drain: Drain, state: str, unheard: list[str]) -> None:
-        evidence = f"no other master of vrrp_instance {abbreviate(unheard)} is heard" if unheard else ""
-        self._results[drain] = {"state": state, "evidence": evidence}
-
-    async def _run(self, drain: Drain, seconds: float) -> None:
+        before = {view.name: view for group in self._groups(address) for view in group}
+        if not before:
+            return False
+        interval = max(view.status.get("advert_interval_seconds", 0.0) for view in before.values())
+        seconds = min(max(INTERVALS * interval, MIN_TIME), MAX_TIME)
         now = asyncio.get_running_loop().time
-        began = now()
+        deadline = now() + seconds
         while True:
+            # An advert must be new, because its sender may have died. Only with a very long interval does
+            # the time run out before the next one, and before the master counts as dead.
+            is_late = now() >= deadline
+            able = [group for group in self._groups(address) if not any(map(_cannot_serve, group))]
+            alone = [
+                group
+                for group in able
+                if not any(_hears_master(view, None if is_late else before.get(view.name)) for view in group)
+            ]
+            if not alone:
+                return bool(able)
+            if is_late:
+                were_masters = {name for name, view in before.items() if view.status.get("state") == "MASTER"}
+                moved = were_masters.intersection(_names(able)).difference(_names(alone))
+                raise _no_successor(_names(alone), sorted(moved), seconds)
             await asyncio.sleep(POLL_INTERVAL)
             await self._vrrp.refresh()
-            if drain not in self._node.drains.all_of(ALL, time.time()):
-                return
-            unheard = self._unheard_groups()
-            undecided = [
-                group
-                for group in unheard
-                if any(_may_still_hear(view, now() - began, seconds) for view in group)
-            ]
-            deserted = [
-                group for group in unheard if group not in undecided and any(map(_knows_silence, group))
-            ]
-            if deserted:
-                names = abbreviate(_names(deserted))
-                await self._end(drain, f"no other node has taken over vrrp_instance {names}")
-                return
-            if not undecided:
-                self._set_result(drain, NOT_VERIFIED if unheard else HEARD, _names(unheard))
-                return
-            self._set_result(drain, PENDING, _names(unheard))
 
-    def _unheard_groups(self) -> list[list[InstanceView]]:
-        """Return the sync groups that are taken out, and of which no member hears a master.
-
-        An instance without a sync group counts as a group of its own.
-        """
+    def _groups(self, address: Address | None) -> list[Group]:
         groups: dict[tuple[str, str], list[InstanceView]] = {}
         for view in self._vrrp.views():
             group = view.status.get("group")
@@ -151,40 +93,37 @@ class Successors(Component):
         return [
             members
             for members in groups.values()
-            if any(view.name in self._taken_out for view in members) and not any(map(_hears_master, members))
+            if address is None or any(address in view.addresses for view in members)
         ]
 
-    async def _end(self, drain: Drain, why: str) -> None:
-        present = self._node.drains.all_of(ALL, time.time())
-        if drain not in present:
-            return
-        others = [other for other in present if other != drain]
-        self._node.drains.set(ALL, [*others, *self._replaced.pop(drain, ())])
-        text = f"Drain of the node ended: {why}"
-        log.event(text)
-        self._event_log.record("address_undrained", text, reason="operator", by=drain.by)
-        await self._on_drain_ended()
 
-    async def release(self, *, keep_table: bool) -> None:
-        for drain in list(self._replaced):
-            await self._end(drain, "the daemon stops before it has heard a successor")
-        await cancel_and_wait(list(self._tasks))
-
-
-def _names(groups: Sequence[Sequence[InstanceView]]) -> list[str]:
+def _names(groups: Iterable[Group]) -> list[str]:
     return [view.name for members in groups for view in members]
 
 
-def _hears_master(view: InstanceView) -> bool:
-    """While the instance is still master or backup, `other_master` is about the time before the drain."""
-    return view.status.get("state") in ("FAULT", "INIT") and view.status.get("other_master") is True
+def _cannot_serve(view: InstanceView) -> bool:
+    """The fault "yield" outlasts a drain until the VRRP process has answered, so it proves nothing."""
+    return view.is_yielding or bool(view.status.get("faults", {}).keys() - {"yield"})
 
 
-def _knows_silence(view: InstanceView) -> bool:
-    """Tell whether the instance has listened for long enough to know that no other node is master."""
-    return view.status.get("state") == "FAULT" and view.status.get("other_master") is False
+def _hears_master(view: InstanceView, earlier: InstanceView | None) -> bool:
+    """Tell whether another node is master. A backup must have got an advert since the `earlier` view."""
+    state = view.status.get("state")
+    is_new = earlier is None or state == "INIT" or _adverts(view) > _adverts(earlier)
+    return state in ("BACKUP", "INIT") and view.status.get("other_master") is True and is_new
 
 
-def _may_still_hear(view: InstanceView, waited: float, seconds: float) -> bool:
-    interval = max(view.status.get("advert_interval_seconds", 0.0), 1.0)
-    return not _knows_silence(view) and waited < max(MAX_INTERVALS * interval, seconds)
+def _adverts(view: InstanceView) -> int:
+    """Return the number of received adverts, without offers."""
+    counts = view.status.get("statistics", {})
+    return int(counts.get("advert_rcvd", 0) - counts.get("pri_zero_rcvd", 0))
+
+
+def _no_successor(alone: list[str], moved: list[str], seconds: float) -> ApiError:
+    text = f"no other node has taken over vrrp_instance {abbreviate(alone)} within {seconds:g} s"
+    text += ", so nothing is drained" + (f"; {abbreviate(moved)} has moved to a peer" if moved else "")
+    hint = (
+        "repair the peer, or first switch over the application that it tracks; `keepalive-ctl vrrp` on the "
+        "peer shows why it is not master. On a lone node use --force, which leaves the addresses with nobody"
+    )
+    return ApiError(409, "no-successor", text, hint, {"instances": alone, "moved": moved})

@@ -32,9 +32,9 @@ class Target(NamedTuple):
     def services(self):
         return [self.service] if self.service else list(VIPS)
 
-    @property
-    def narrowness(self):
-        return bool(self.service), self.has_port
+    def includes(self, other):
+        has_service = self.service in ("", other.service)
+        return self.address == other.address and has_service and self.has_port <= other.has_port
 
     @classmethod
     def of_row(cls, row):
@@ -45,11 +45,16 @@ class Target(NamedTuple):
 
 
 class Promise(NamedTuple):
-    """What a command with the exit status 0 has set. `action` is the command, with the weight if any."""
+    """What a command has set. `action` is the command, with the weight if any."""
 
     target: Target
     reason: str
     action: str
+
+    @classmethod
+    def of_row(cls, row):
+        weight = f" {row['weight']}" if row["action"] == "weight" else ""
+        return cls(Target.of_row(row), row["reason"], row["action"] + weight)
 
     @property
     def takes_out(self):
@@ -64,44 +69,44 @@ class Promises:
 
     def add(self, new):
         def is_replaced(old):
-            if old.target != new.target:
-                return False
-            if old.action == "drain" and new.action != "drain" and not new.reason:
-                return True
-            return old.reason == new.reason or (old.action == "weight 5" and new.action.startswith("weight"))
+            is_same_setting = new.reason or old.action.split()[0] == new.action.split()[0]
+            return (old.target, old.reason) == (new.target, new.reason) and is_same_setting
 
         self.all = [*(old for old in self.all if not is_replaced(old)), new]
 
-    def end(self, target, reason):
-        self.all = [old for old in self.all if (old.target, old.reason) != (target, reason)]
+    def end(self, command, target, reason):
+        """Return the exit status that the command must have."""
+        own = [each for each in self.all if target.includes(each.target) and each.reason == reason]
+        states = [each for each in own if each.action in ("drain", "disable")]
+        if not reason and command == "undrain":
+            own = [each for each in own if each.action == "drain"]
+        elif not reason and (states or any(each.takes_out for each in self.of(target) if each not in own)):
+            own = states
+        self.all = [each for each in self.all if each not in own]
+        left = self.of(target)
+        if reason or not own:
+            return STILL_DRAINED if left and not own else 0
+        is_out = all(
+            any(each.action in ("drain", "disable") for each in self.keeping_out(service, target.address))
+            for service in target.services
+        )
+        if command == "undrain":
+            has_same = any(each.action == "drain" and is_out for each in left)
+        else:
+            has_same = any(
+                each.action == "disable" and (is_out or target.includes(each.target)) for each in left
+            )
+        return STILL_DRAINED if has_same or any(each.takes_out and not each.reason for each in left) else 0
 
-    def keeping_out(self, service, address):
-        matching = [
-            each for each in self.all if each.target.address == address and service in each.target.services
-        ]
+    def of(self, target):
         return [
             each
-            for index, each in enumerate(matching)
-            if each.takes_out
-            and not any(
-                later.reason == each.reason and later.target.narrowness > each.target.narrowness
-                for later in matching[index + 1 :]
-            )
+            for each in self.all
+            if each.target.address == target.address and set(each.target.services) & set(target.services)
         ]
 
-    def stays_disabled(self, target):
-        """Tell whether a disable of this very target is in force, or another while all of it is out."""
-        left = [self.keeping_out(service, target.address) for service in target.services]
-        is_out = all(any(each.action in ("drain", "disable") for each in others) for others in left)
-        disables = [each for others in left for each in others if each.action == "disable"]
-        return any(is_out or each.target == target for each in disables)
-
-    def fails_a_plain_enable(self, target):
-        """Tell whether the target stays disabled, or out by a drain of its own that has no reason."""
-        left = [self.keeping_out(service, target.address) for service in target.services]
-        is_out = all(any(each.action in ("drain", "disable") for each in others) for others in left)
-        has_plain_drain = any(Promise(target, "", "drain") in others for others in left)
-        return self.stays_disabled(target) or (is_out and has_plain_drain)
+    def keeping_out(self, service, address):
+        return [each for each in self.of(Target(address, service)) if each.takes_out]
 
     def serving(self, service):
         return {address for address in SERVERS if not self.keeping_out(service, address)}
@@ -212,55 +217,30 @@ class History:
     def set(self, node, action, reason, target=None):
         target = target or self.job_target
         command, _, weight = action.partition(" ")
-        is_success = not self.run(
-            node, f"{command} {target.words} {weight}{reason_option(reason)}"
-        ).returncode
-        if is_success:
+        status = self.run(node, f"{command} {target.words} {weight}{reason_option(reason)}").returncode
+        if status != 1:
             self.promises[node].add(Promise(target, reason, action))
-            if action == "weight 5" and not self.gets_clients(node, target):
-                raise Violation("the weight has no effect")
+            stays_out = any(each.takes_out for each in self.promises[node].of(target))
+            if (action == "weight 5" and stays_out) != (status == STILL_DRAINED):
+                raise Violation("the exit status does not tell whether the weight has its effect")
         self.check_clients(told=node)
-        return is_success
+        return not status
 
     def end(self, node, command, reason, target=None):
         target = target or self.job_target
         promises = self.promises[node]
-        had_drain = any(each.target == target and each.action == "drain" for each in promises.all)
         done = self.run(node, f"{command} {target.words}{reason_option(reason)}")
-        self.follow_deletion(node, done, reason)
-        if command == "undrain" and not reason:
-            left = [promises.keeping_out(service, target.address) for service in target.services]
-            is_drained = all(left) and any(each.action == "drain" for others in left for each in others)
-            if is_drained != (done.returncode == STILL_DRAINED):
-                raise Violation(f"the exit status does not tell that the server has {left}")
-            if had_drain and any(row["action"] != "drain" and row["reason"] for row in deleted_by(done)):
-                raise Violation("it has ended another override than a drain")
-        if command == "enable" and (not reason and promises.fails_a_plain_enable(target)) != (
-            done.returncode == STILL_DRAINED
-        ):
+        if done.returncode != promises.end(command, target, reason):
             raise Violation(f"the exit status does not tell that the server has {promises.all}")
         self.check_clients(told=node)
         if done.returncode == STILL_DRAINED and self.chance.random() < 0.5:
-            for line in printed_commands(done):
-                self.follow_deletion(node, self.run(node, line), reason="")
-            left = [
-                each for service in target.services for each in promises.keeping_out(service, target.address)
-            ]
-            if command == "undrain" and any(each.action == "drain" for each in left):
-                raise Violation("the printed commands have left a drain")
-            if command == "enable" and promises.stays_disabled(target):
-                raise Violation("the printed commands have left a disable")
+            lines = printed_commands(done)
+            ended = [row for line in lines for row in deleted_by(self.run(node, line))]
+            if len(ended) < len(lines):
+                raise Violation("a printed command has ended nothing")
+            promises.all = [each for each in promises.all if each not in map(Promise.of_row, ended)]
             self.check_clients(told=node)
         return not done.returncode
-
-    def follow_deletion(self, node, done, reason):
-        for row in deleted_by(done):
-            if reason and row["reason"] != reason:
-                raise Violation("it has ended an override with another reason")
-            self.promises[node].end(Target.of_row(row), row["reason"])
-
-    def gets_clients(self, node, target):
-        return any(target.address in self.promises[node].serving(service) for service in target.services)
 
     def check_clients(self, told=None):
         """Compare the clients with the promises. Only the other node of a cluster may need a moment."""
@@ -291,9 +271,10 @@ class History:
         return is_success
 
     def kill_node_drain(self, node, reason):
-        """Cancel the job while it waits. The next actor may come before the daemon has heard a successor."""
+        """Cancel the job once its drain is set or refused."""
         with self.site.start_command(node, self.node_drain_line(reason)) as process:
-            process.stdout.readline()
+            if process.stdout.readline():
+                self.node_drains[node].add(reason)
             process.kill()
         self.log.append(f"lb{node}: {self.node_drain_line(reason)} is killed")
         self.counts["killed commands"] += 1

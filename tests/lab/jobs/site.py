@@ -24,7 +24,7 @@ VIPS = {"shop": "10.0.0.101", "blog": "10.0.0.102"}  # by service
 ETCD_URL = "http://10.0.0.254:2379"
 SERVICES_FILE = "services.conf"
 LIMIT = 90.0  # seconds for a command, or until a master serves
-TARGET_FIELDS = ("server", "service", "vip", "node")
+TARGET_FIELDS = ("server", "service", "vip", "node", "reason")
 REQUESTS = 2 * len(SERVERS)  # with `rr`, these reach every server
 
 
@@ -52,6 +52,11 @@ def virtual_server(service):
     laddr_group_name local
 {servers}}}
 """
+
+
+def end_override(client, row):
+    with contextlib.suppress(RequestRejected):  # it has ended meanwhile, or others remain
+        client.delete("/v1/overrides", **{name: row.get(name) or None for name in TARGET_FIELDS})
 
 
 class _Answer(asyncio.Protocol):
@@ -265,11 +270,8 @@ class Site:
             def is_clean(client=client):
                 listing = client.get("/v1/overrides")
                 rows = listing["overrides"] + listing["addresses"]
-                with contextlib.suppress(RequestRejected):  # etcd or the daemon has ended it meanwhile
-                    for row in rows[:1]:
-                        client.delete(
-                            "/v1/overrides", **{name: row.get(name) or None for name in TARGET_FIELDS}
-                        )
+                for row in rows:
+                    end_override(client, row)
                 return not rows
 
             eventually(is_clean, within=LIMIT, what="the end of all overrides")

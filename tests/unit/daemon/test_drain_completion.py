@@ -2,6 +2,7 @@
 
 import argparse
 import errno
+import time
 
 import pytest
 from daemon_rig import REFUSED, virtual_server
@@ -10,6 +11,7 @@ from until import until
 from keepalive_py.cli.commands.daemon.drain_wait import wait_drained
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.daemon.balancer import flow_expiry
+from keepalive_py.daemon.overrides import udp_flows
 from keepalive_py.dataplane import switches
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.errors import KeepaliveError, KernelError
@@ -93,6 +95,69 @@ async def test_a_server_of_udp_leaves_after_its_grace_unless_it_is_the_last(star
     rig.balancer.on_check_result(checker, REFUSED, 0.0, 0.0)
     await rig.balancer.writer.wait_synced()
     assert await rig.table() == {"UDP 10.0.0.1:80": {f"{A}:80": 0}}
+
+
+def send_packets(rig):
+    """Let each server have ten flows that go on sending."""
+    polls = []
+
+    async def counters():
+        polls.append(None)
+        each = Counters(packets_in=len(polls), inactive_connections=10)
+        table = await rig.dataplane.read()
+        return {key: ServiceCounters(each, dict.fromkeys(table[key].destinations, each)) for key in table}
+
+    rig.dataplane.counters = counters
+    return polls
+
+
+def has_left(rig):
+    (entry,) = rig.balancer.writer.mirror.present.values()
+    return len(entry.destinations) == 1
+
+
+async def cut_flows(rig):
+    await until(lambda: has_left(rig))
+    return (await rig.runtime.backend.list_overrides({"service": "", "server": ""}))["overrides"][0][
+        "flows_cut"
+    ]
+
+
+@pytest.mark.parametrize(("line", "wait"), [("drain_timeout 300", 0), ("drain_timeout 300", 1), ("", 300)])
+async def test_flows_that_are_sending_go_on_until_the_deadline(start, monkeypatch, tmp_path, line, wait):
+    monkeypatch.setattr(udp_flows, "POLL_INTERVAL", 0.001)
+    text = UDP.replace("lb_algo", f"{line}\nlb_algo")
+    rig = await start(text, state=str(tmp_path))
+    await give(rig, "drain", A, wait_seconds=wait)
+    await give(rig, "drain", f"{A}:80", reason="without a wait")
+    await rig.stop(keep_table=True)
+    now = time.time()
+    monkeypatch.setattr(time, "time", lambda: now + 200)
+    rig = await start(text, state=str(tmp_path))
+    polls = send_packets(rig)
+    await until(lambda: len(polls) > 5)
+    assert not has_left(rig)
+    monkeypatch.setattr(time, "time", lambda: now + 301)
+    assert await cut_flows(rig) == 10
+
+
+async def test_silent_flows_delay_nothing(start, monkeypatch):
+    monkeypatch.setattr(udp_flows, "POLL_INTERVAL", 0.001)
+    monkeypatch.setattr(udp_flows, "SILENCE", 0.01)
+    rig = await start(UDP)
+    count(rig, 0, 10)
+    await give(rig, "drain", A, wait_seconds=3600)
+    assert await cut_flows(rig) == 0
+    assert await remaining(rig) == (0, "")
+
+
+async def test_a_failed_check_ends_the_grace_time(start):
+    rig = await start(UDP.replace("lb_algo", "drain_timeout 3600\ninhibit_on_failure\nlb_algo"))
+    send_packets(rig)
+    await give(rig, "drain", A)
+    (checker,) = rig.checkers(f"[{A}]:udp:80")
+    rig.balancer.on_check_result(checker, REFUSED, 0.0, 0.0)
+    assert await cut_flows(rig) == 10
 
 
 @pytest.mark.parametrize(

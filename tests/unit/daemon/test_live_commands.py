@@ -70,7 +70,8 @@ async def test_an_override_says_that_it_does_not_reach_the_peers(rig, ask):
     rig.runtime.set_config(Path(rig.runtime.options.config_file), virtual_server(A, B, more="ha_suspend"))
     await rig.runtime.life_cycle.submit(ReloadRequest()).result()
     for words in (
-        ("drain", A, "--for", "60s", "--reason", "new kernel; now"), ("undrain", A),
+        ("drain", A, "--for", "60s", "--reason", "new kernel; now"),
+        ("undrain", A, "--reason", "new kernel; now"),
         ("weight", A, "5", "--service", "10.0.0.1:80"), ("disable", B, "--force"), ("enable", B),
     ):  # fmt: skip
         *_, reach, command = (await ask(*words))[1].splitlines()
@@ -101,7 +102,7 @@ async def run_printed_commands(ask, text):
 async def test_undrain_fails_while_another_drain_keeps_its_target_out(rig, ask, other, own, other_reason):
     Announced(rig, "192.0.2.1")
     await ask("drain", *other, f"--reason={other_reason}")
-    await ask("drain", *own, "--reason", "job 102")
+    await ask("drain", *own)
     status, text = await ask("undrain", *own)
     assert (status, "no longer drained" in text) == (5, False)
     assert await run_printed_commands(ask, text) == [0]
@@ -118,14 +119,12 @@ async def test_undrain_with_a_reason_fails_only_for_addresses(rig, ask, target, 
     status, text = await ask("undrain", *target, "--reason", "job", *form)
     assert status == expected
     assert form or "but this still holds" in text
-    assert (await ask("undrain", *target, "--reason", "job", *form))[0] == (expected or 1)
+    assert (await ask("undrain", *target, "--reason", "job", *form))[0] == 5
     assert (await ask("undrain", *target, *form))[0] == 0
 
 
-@pytest.mark.parametrize(
-    ("other", "own"), [(IN_SERVICE, SERVER_A), (SERVER_A, IN_SERVICE), (THE_NODE, THE_VIP)]
-)
-async def test_undrain_names_the_drain_of_a_narrower_or_broader_target(rig, ask, other, own):
+@pytest.mark.parametrize(("other", "own"), [(SERVER_A, IN_SERVICE), (THE_NODE, THE_VIP), (THE_VIP, THE_NODE)])
+async def test_undrain_names_the_drain_of_another_target(rig, ask, other, own):
     Announced(rig, "192.0.2.1")
     await ask("drain", *other)
     status, text = await ask("undrain", *own)
@@ -148,9 +147,8 @@ async def test_a_remaining_disable_is_named_and_no_failure(ask):
     status, text = await ask("undrain", A)
     assert (status, f"but this still holds: {A}: disabled" in text) == (0, True)
     status, text = await ask("weight", *IN_SERVICE, "5")
-    assert status == 1
-    assert (await ask(*shlex.split(text.partition("end it first: keepalive-ctl ")[2])))[0] == 0
-    assert (await ask("weight", *IN_SERVICE, "5"))[0] == 0
+    assert (status, await run_printed_commands(ask, text)) == (5, [0])
+    assert "weight 5" in (await ask("overrides"))[1]
 
 
 async def test_a_server_that_is_down_is_said_to_get_no_clients(rig, ask):
@@ -301,7 +299,7 @@ async def test_a_drain_that_waits(rig: Rig, ask: Ask) -> None:
     assert "no connections left" in text
     _, text = await ask("overrides")
     assert text.split("\n")[1].split()[:2] == [A, "drained"]
-    assert (await ask("enable", A))[0] == 0
+    assert (await ask("enable", A, "--reason", "disk"))[0] == 0
     assert "no overrides" in (await ask("overrides"))[1]
 
 
@@ -328,7 +326,7 @@ async def test_the_daemons_refusal_is_shown(ask: Ask) -> None:
     assert status == 1
     assert "keepalive-ctl: no server would be left" in text
     assert "hint: bring another server up first" in text
-    assert (await ask("weight", A, "3"))[0] == 0
+    assert (await ask("weight", A, "3"))[0] == 5
     for words in (("drain",), ("drain", A, "--node"), ("undrain", "--vip", "10.0.0.1", "--node")):
         assert (await ask(*words)) == (
             1,
@@ -349,18 +347,19 @@ async def test_what_happened(rig: Rig, ask: Ask) -> None:
     assert [json.loads(line)["kind"] for line in text.splitlines()] == ["server_down"]
 
 
-async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask) -> None:
+async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask, monkeypatch) -> None:
     await ask("disable", A, "--reason", "corrupt disk")
     status, said = await ask("drain", A, "--reason", "deployment", "--wait", "10")
     assert status == 0
     assert f"but this still holds: {A}: disabled, by " in said
     assert "drained (covered)" in (await ask("overrides"))[1]
-    assert (await ask("undrain", A, "--reason", "other"))[0] == 1
-    ended, kept = (await ask("enable", A))[1].splitlines()
+    assert (await ask("undrain", A, "--reason", "other"))[0] == 5
+    ended, kept = (await ask("enable", A, "--reason", "corrupt disk"))[1].splitlines()
     assert ended == f"{A}: no longer disabled"
     assert kept.startswith(f"but this still holds: {A}: drained, by ")
     assert kept.endswith(": deployment")
-    assert f"this replaces: {A}: drained, by " in (await ask("weight", A, "3"))[1]
+    monkeypatch.setenv("SUDO_USER", "anna")
+    assert f"this replaces: {A}: drained, by " in (await ask("weight", A, "3", "--reason", "deployment"))[1]
 
 
 @pytest.mark.parametrize(
@@ -375,11 +374,18 @@ async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask) 
         ("drain S; disable S --reason cut; enable S --reason cut", 0),
         ("drain S; disable S; enable S", 0),
         ("disable S --reason disk; disable S --reason job; enable S --reason job", 0),
-        ("disable S --reason disk; enable S", 0),
-        ("drain S --reason job; disable S --reason cut; enable S", 0),
+        ("disable S --reason disk; enable S", 5),
+        ("drain S --reason job; disable S; enable S", 0),
+        ("disable S; drain S; undrain S", 5),
+        ("weight S 0; drain S; disable S:80; undrain S", 5),
+        ("weight S 5; undrain S", 5),
+        ("undrain S", 0),
+        ("enable S --reason over", 0),
     ],
 )
-async def test_a_plain_enable_fails_while_a_disable_or_its_own_drain_is_in_force(script, status, rig, ask):
+async def test_the_status_tells_whether_the_server_is_back_and_the_printed_commands_end_the_rest(
+    script, status, rig, ask
+):
     *before, last = (line.replace("S", A).split() for line in script.split(";"))
     for words in before:
         assert (await ask(*words))[0] == 0
@@ -387,18 +393,25 @@ async def test_a_plain_enable_fails_while_a_disable_or_its_own_drain_is_in_force
     commands = [line.split()[1:-2] for line in said.splitlines() if line.startswith("  keepalive-ctl ")]
     assert (result, bool(commands)) == (status, bool(status)), said
     if status:
-        assert ("no longer disabled" in said) == ("is still drained" in said)
-        assert [(await ask(*words))[0] for words in commands] == [0] * len(commands)
+        assert [(await ask(*words))[0] for words in commands][-1] == 0
         assert (await ask("overrides"))[1] == "no overrides\n"
 
 
-async def test_a_plain_enable_only_names_the_drain_of_somebody_else(ask, monkeypatch):
+async def test_the_log_names_the_person_behind_sudo(rig, ask, monkeypatch):
     monkeypatch.setenv("SUDO_USER", "deploy")
     await ask("drain", A)
-    monkeypatch.setenv("SUDO_USER", "operator")
-    await ask("disable", A, "--reason", "disk")
-    status, said = await ask("enable", A)
-    assert (status, f"but this still holds: {A}: drained" in said) == (0, True)
+    monkeypatch.setenv("SUDO_USER", "anna")
+    await ask("undrain", A)
+    assert " for deploy" in rig.lines[-2]
+    assert f" for anna: {A} was drained" in rig.lines[-1]
+
+
+async def test_a_command_takes_several_servers(rig, ask):
+    assert (await ask("weight", A, B, "5"))[0] == 0
+    assert (await ask("drain", A, B))[0] == 1
+    assert (await ask("drain", A, B, "--force", "--wait", "60s"))[0] == 0
+    assert (await ask("undrain", A, B))[0] == 0
+    assert await rig.table() == {"TCP 10.0.0.1:80": {f"{A}:80": 5, f"{B}:80": 5}}
 
 
 @pytest.mark.parametrize("kind", ["größe", "a b&c", "\udcff"])

@@ -50,7 +50,7 @@ async def test_a_drain_and_its_end(start: Start) -> None:
     assert (found["applied"], found["persisted"]) == (True, False)
     assert (await rig.table())[VS] == {f"{A}:80": 0, f"{B}:80": 1}
     assert rig.lines[-1] == f"{A} drained by alice: new disk"
-    await lift(rig, f"{A}")
+    await lift(rig, A, reason="new disk")
     assert (await rig.table())[VS] == {f"{A}:80": 1, f"{B}:80": 1}
     assert kinds(rig)[-2:] == ["override_set", "override_deleted"]
 
@@ -69,9 +69,10 @@ async def test_of_one_virtual_server_or_of_all(start: Start) -> None:
         VS: {f"{A}:80": 1, f"{B}:80": 1},
         "TCP 10.0.0.2:80": {f"{A}:80": 0, f"{B}:80": 1},
     }
-    await give(rig, "weight", A, weight=5)
+    with pytest.raises(ApiError, match="still has an override"):
+        await give(rig, "weight", A, weight=5)
     found = await rig.table()
-    assert (found[VS][f"{A}:80"], found["TCP 10.0.0.2:80"][f"{A}:80"]) == (5, 0)  # the narrower one counts
+    assert (found[VS][f"{A}:80"], found["TCP 10.0.0.2:80"][f"{A}:80"]) == (5, 0)
 
 
 async def test_the_last_one_stays_unless_forced(start: Start) -> None:
@@ -202,17 +203,81 @@ async def test_orders_that_cannot_be(start: Start, more: dict[str, Any], status:
 async def test_an_address_takes_back_what_was_wanted_of_its_ports(start: Start) -> None:
     rig = await start(BOTH_VIPS)
     await give(rig, "drain", f"{A}:80")
-    await give(rig, "weight", A, weight=3, service="10.0.0.2")
+    await give(rig, "disable", A, service="10.0.0.2")
     found = await lift(rig, A)
-    assert [each["server"] for each in found["deleted"]] == [f"{A}:80"]
-    found = await lift(rig, A, service="10.0.0.2:80")
-    assert [each["service"] for each in found["deleted"]] == ["[10.0.0.2]:tcp:80"]
+    assert [each["server"] for each in found["deleted"]] == [f"{A}:80", A]
 
 
-async def test_nothing_to_take_back(start: Start) -> None:
+async def test_nothing_to_take_back_is_an_error_only_for_an_unknown_server(start: Start) -> None:
     rig = await start(TWO)
-    with pytest.raises(ApiError, match="there is no override of"):
-        await lift(rig, A)
+    assert (await lift(rig, A))["deleted"] == []
+    with pytest.raises(ApiError, match="there is no real server") as caught:
+        await lift(rig, "10.1.0.9")
+    assert (caught.value.status, caught.value.hint) == (404, "")
+
+
+async def test_several_servers_are_judged_together(start: Start) -> None:
+    rig = await start(virtual_server(A, B, "10.1.0.3"))
+    for names, text in (
+        (f"{A},{B},10.1.0.3", "no server would be left"),
+        (f"{A},10.9.9.9", "no real server"),
+    ):
+        with pytest.raises(ApiError, match=text):
+            await give(rig, "drain", names)
+    assert not rig.balancer.overrides.overrides.by_key
+    await give(rig, "drain", f"{A}, {B}")
+    with pytest.raises(ApiError, match="no real server"):
+        await lift(rig, f"{A},10.9.9.9")
+    assert list((await rig.table())[VS].values()) == [0, 0, 1]
+    await lift(rig, f"{A},{B}")
+    assert list((await rig.table())[VS].values()) == [1, 1, 1]
+
+
+def shop(*hosts: int) -> str:
+    return "".join(virtual_server(A, B, address=f"10.0.0.{host}", more="name shop") for host in hosts)
+
+
+async def weights_of_a(rig: Rig) -> list[int]:
+    await rig.balancer.writer.wait_synced()
+    return [servers[f"{A}:80"] for _, servers in sorted((await rig.table()).items())]
+
+
+@pytest.mark.parametrize(("service", "expected"), [("shop", 0), ("", 0), ("10.0.0.1:80", 1)])
+async def test_a_name_takes_its_overrides_to_the_addresses_that_it_gains(start, service, expected):
+    rig = await start(shop(1))
+    team = control(rig).create_team_backend(frozenset({"shop"}))
+    await team.create_override({**ORDER, "server": A, "service": service}, "shop")
+    await rig.reload(config_of(shop(1, 2)))
+    assert await weights_of_a(rig) == [0, expected]
+    await rig.reload(config_of(shop(2)))
+    await rig.reload(config_of(shop(1, 2).replace("name shop", "")))
+    assert await weights_of_a(rig) == [0, expected]
+
+
+@pytest.mark.slow
+async def test_a_restart_extends_an_override_but_not_where_it_was_ended(start, tmp_path):
+    rig = await start(shop(1, 2), state=str(tmp_path))
+    await give(rig, "drain", A, service="shop")
+    await lift(rig, A, service="10.0.0.2:80")
+    await rig.reload(config_of(shop(2, 1)))
+    await rig.stop(keep_table=True)
+    rig = await start(shop(1, 2, 3), state=str(tmp_path))
+    assert await weights_of_a(rig) == [0, 1, 0]
+    await lift(rig, A, service="shop")
+    assert await weights_of_a(rig) == [1, 1, 1]
+
+
+@pytest.mark.parametrize(
+    ("given", "ending"),
+    [("shop", "shop"), ("10.0.0.1:80", "10.0.0.1:80"), ("shop", "TCP 10.0.0.1:80"), ("shop", "")],
+)
+async def test_an_override_can_be_ended_when_its_service_is_gone(start, given, ending):
+    rig = await start(shop(1))
+    await give(rig, "drain", A, service=given, reason="retired")
+    await rig.reload(config_of(virtual_server(B, address="10.0.0.2")))
+    with pytest.raises(ApiError, match="no virtual server"):
+        await lift(rig, A, service="10.0.0.1:81", reason="retired")
+    assert len((await lift(rig, A, service=ending, reason="retired"))["deleted"]) == 1
 
 
 @pytest.fixture
@@ -237,7 +302,7 @@ async def test_an_address_and_the_node_are_drained_by_the_announcer(announced: t
         ("", True, {"192.0.2.1": "announced"}),
     ]
     await lift(rig, "", node=True)
-    await lift(rig, "", vip="192.0.2.1")
+    await lift(rig, "", vip="192.0.2.1", reason="tests")
     assert work.drains.current == {}
     assert kinds(rig)[-4:] == ["address_drained", "address_drained", "address_undrained", "address_undrained"]
 
@@ -247,8 +312,9 @@ async def test_an_address_that_is_not_announced(announced: tuple[Rig, Announced]
     rig, work = announced
     with pytest.raises(ApiError):
         await give(rig, "drain", "", vip=vip)
-    with pytest.raises(ApiError, match="is not drained"):
-        await lift(rig, "", vip="192.0.2.1")
+    with pytest.raises(ApiError):
+        await lift(rig, "", vip=vip)
+    assert (await lift(rig, "", vip="192.0.2.1"))["deleted"] == []
     assert work.woken == 0
 
 

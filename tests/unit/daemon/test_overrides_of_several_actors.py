@@ -51,6 +51,10 @@ def reasons(rows: list[dict[str, Any]]) -> list[str]:
     return [row["reason"] for row in rows]
 
 
+def still_out():
+    return pytest.raises(ApiError, match="still has an override")
+
+
 @pytest.mark.parametrize(("decision", "expected"), DECISIONS)
 @pytest.mark.parametrize("is_operator_first", [True, False])
 @pytest.mark.parametrize("reason", ["", "deployment"])
@@ -58,20 +62,18 @@ async def test_a_deployment_leaves_an_operators_decision(
     start: Start, decision: dict[str, Any], expected: int | None, is_operator_first: bool, reason: str
 ) -> None:
     rig = await start(TWO)
-    steps = [{**decision, "reason": "repair"}, {"action": "drain", "reason": "deployment", "seconds": 600.0}]
-    if decision["action"] == "weight" and not is_operator_first:
-        await create(rig, **steps[1])
-        with pytest.raises(ApiError, match="would have no effect"):
-            await create(rig, **steps[0])
-        return
+    steps = [{**decision, "reason": "repair"}, {"action": "drain", "reason": reason, "seconds": 600.0}]
     for step in steps if is_operator_first else reversed(steps):
-        assert (await create(rig, **step))["replaced"] == []
+        with still_out() if "weight" in step and not is_operator_first else contextlib.nullcontext():
+            assert (await create(rig, **step))["replaced"] == []
     assert await weight(rig) == (None if expected is None else 0)
     answer = await delete(rig, reason=reason)
-    assert reasons(answer["deleted"]) == ["deployment"]
-    assert reasons(answer["kept"]) == ["repair"]
+    assert (reasons(answer["deleted"]), reasons(answer["kept"])) == ([reason], ["repair"])
+    with still_out() as caught:
+        await delete(rig, reason=reason)
+    assert (caught.value.status, reasons(caught.value.details["rest"])) == (409, ["repair"])
     assert await weight(rig) == expected
-    assert (await delete(rig))["kept"] == []
+    assert (await delete(rig, reason="repair"))["kept"] == []
     assert await weight(rig) == 1
 
 
@@ -84,102 +86,85 @@ async def test_the_timeout_of_a_drain_leaves_it_too(
     await create(rig, "drain", reason="deployment", seconds=0.01)
     await until(lambda: rig.balancer.event_log.ring[-1].kind == "override_expired")
     assert await weight(rig) == expected
-    with pytest.raises(ApiError, match="no override with the reason `deployment`") as caught:
-        await delete(rig, reason="deployment")
-    assert caught.value.status == 404
-    assert await weight(rig) == expected
-
-
-async def test_an_exception_to_a_disable_is_none_to_a_later_drain(start: Start) -> None:
-    rig = await start(TWO)
-    await create(rig, "disable", reason="repair")
-    await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
-    assert await weight(rig) == 5
-    await create(rig, "drain", reason="deployment")
-    assert await weight(rig) == 0
-    await delete(rig, reason="deployment")
-    assert await weight(rig) == 5
 
 
 async def test_overrides_of_the_same_millisecond_keep_their_order(start: Start, monkeypatch) -> None:
     rig = await start(TWO)
     now = time.time()
     monkeypatch.setattr(time, "time", lambda: now)
-    await create(rig, "disable", reason="repair")
-    await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
-    assert await weight(rig) == 5
+    for value in (5, 3, 4):
+        await create(rig, "weight", weight=value, reason=f"load {value}")
+        assert await weight(rig) == value
 
 
-async def test_another_actor_makes_no_exception_to_a_drain_that_keeps_others(start: Start) -> None:
+async def test_equal_reasons_replace_each_other(start: Start) -> None:
     rig = await start(TWO)
-    await create(rig, "drain", reason="deployment", keep_others=True)
-    with pytest.raises(ApiError, match="no effect"):
-        await create(rig, "weight", server=f"{A}:80", weight=5, reason="autoscaler")
-    assert await weight(rig) == 0
-
-
-async def test_the_drain_of_one_port_is_no_exception_to_a_disable(start: Start) -> None:
-    rig = await start(TWO)
-    await create(rig, "disable", reason="repair")
-    await create(rig, "drain", server=f"{A}:80", reason="deployment")
-    assert await weight(rig) is None
-
-
-@pytest.mark.parametrize(("first", "second"), [("", ""), ("a", "a")])
-async def test_equal_reasons_replace_each_other(start: Start, first: str, second: str) -> None:
-    rig = await start(TWO)
-    await create(rig, "disable", by="anna", reason=first)
-    answer = await create(rig, "weight", weight=3, reason=second)
-    assert reasons(answer["replaced"]) == [first]
+    await create(rig, "disable", by="anna", reason="a")
+    assert reasons((await create(rig, "weight", weight=3, reason="a"))["replaced"]) == ["a"]
     assert f"this replaces: {A} disabled by anna" in rig.lines[-1]
     assert await weight(rig) == 3
-    await delete(rig)
-    assert await weight(rig) == 1
 
 
 TARGETS = [{}, {"server": f"{A}:80"}, {"service": "10.0.0.1:80"}]
-ACTIONS = [
-    {"action": "disable"},
-    {"action": "drain"},
-    *({"action": "weight", "weight": each} for each in (0, 5)),
-]
+WAYS_OUT = [{"action": "disable"}, {"action": "drain"}, {"action": "weight", "weight": 0}]
 
 
-@pytest.mark.parametrize(("first", "second"), [("a", "b"), ("a", ""), ("", "b")])
-@pytest.mark.parametrize("decision", ACTIONS[:3], ids=str)
-async def test_another_reason_brings_no_server_back(start: Start, decision, first: str, second: str) -> None:
+@pytest.mark.parametrize("reason", ["", "a"])
+@pytest.mark.parametrize("way_out", WAYS_OUT, ids=str)
+@pytest.mark.parametrize("narrower", TARGETS[1:], ids=str)
+async def test_a_narrower_weight_is_no_exception_but_waits(start: Start, way_out, narrower, reason) -> None:
     rig = await start(TWO)
-    await create(rig, **decision, reason=first)
-    expected = await weight(rig)
-    for target, action, seconds in itertools.product(TARGETS, ACTIONS, (0.0, 60.0)):
-        if decision["action"] == "drain" and action["action"] != "drain" and not target and not second:
-            continue  # the next test
-        try:
-            await create(rig, **action, **target, reason=second, seconds=seconds)
-        except ApiError as error:
-            assert (error.code, action["weight"]) == ("no-effect", 5)  # noqa: PT017
-            continue
-        assert await weight(rig) in (expected, None)
-        overrides = rig.balancer.overrides
-        await overrides.delete([each for each in overrides.overrides if each.reason == second], "root")
-        assert await weight(rig) == expected
+    await create(rig, **way_out, reason=reason)
+    with still_out():
+        await create(rig, "weight", **narrower, weight=5, reason=reason)
+    assert not await weight(rig)
+    (out,) = (override for override in rig.balancer.overrides.overrides if override.strictness)
+    await delete(rig, reason=reason, created_at=out.created_at)
+    assert await weight(rig) == 5
 
 
-@pytest.mark.parametrize("action", [ACTIONS[0], ACTIONS[3]], ids=str)
-async def test_a_disable_or_weight_without_a_reason_replaces_a_drain(start: Start, action) -> None:
+async def test_the_most_specific_weight_applies(start: Start) -> None:
     rig = await start(TWO)
-    await create(rig, "drain", reason="new kernel")
-    assert reasons((await create(rig, **action))["replaced"]) == ["new kernel"]
-    await delete(rig, prefer="disable")
+    for value, target in enumerate(TARGETS, 2):
+        await create(rig, "weight", **target, weight=value)
+        assert await weight(rig) == value
+    with pytest.raises(ApiError, match="would have no effect"):
+        await create(rig, "weight", **TARGETS[1], weight=9)
+
+
+async def test_a_reason_ends_all_that_has_it_within_the_scope(start: Start) -> None:
+    rig = await start(TWO)
+    for way_out, target in zip(WAYS_OUT, TARGETS, strict=True):
+        await create(rig, **way_out, **target, reason="a")
+    assert len((await delete(rig, service="TCP 10.0.0.1:80", reason="a"))["deleted"]) == 1
+    assert len((await delete(rig, reason="a"))["deleted"]) == 2
+
+
+@pytest.mark.parametrize("target", [{}, NODE])
+async def test_repeating_a_plain_drain_only_lengthens_it(start: Start, target) -> None:
+    rig = await start(TWO)
+    Announced(rig, "192.0.2.1")
+    ends = []
+    for seconds in (600.0, 60.0, 6000.0, 0.0, 60.0):
+        reply = await create(rig, "drain", **target, seconds=seconds)
+        ends.append((reply.get("overrides") or reply["addresses"])[0]["expires_at"])
+    assert ends[0] == ends[1] < ends[2]
+    assert ends[3:] == [0, 0]
+
+
+async def test_a_plain_enable_ends_the_weight_only_if_nothing_else_keeps_the_server_out(start: Start) -> None:
+    rig = await start(TWO)
+    await create(rig, "weight", weight=5)
+    await create(rig, "drain", reason="disk")
+    with still_out():
+        await delete(rig)
+    await delete(rig, reason="disk")
+    for action in ("drain", "disable"):
+        await create(rig, action)
+    await delete(rig)
+    assert await weight(rig) == 5
+    await delete(rig)
     assert await weight(rig) == 1
-
-
-async def test_a_drain_does_not_cut_the_connections_of_an_exception(start: Start) -> None:
-    rig = await start(TWO)
-    await create(rig, "disable", reason="repair")
-    await create(rig, "weight", server=f"{A}:80", weight=5, reason="repair")
-    await create(rig, "drain", server=f"{A}:80")
-    assert await weight(rig) == 0
 
 
 def test_each_weight_of_a_burst_is_the_newest() -> None:
@@ -196,13 +181,13 @@ def test_each_weight_of_a_burst_is_the_newest() -> None:
         assert at < 1001.0
 
 
-async def test_a_weight_replaces_its_authors_earlier_one_unless_it_keeps_others(start: Start) -> None:
+async def test_a_tokens_weight_replaces_its_earlier_one_unless_it_keeps_others(start: Start) -> None:
     rig = await start(TWO)
     await create(rig, "weight", by="anna", weight=3, reason="old disk")
     for step in (10, 50):
-        await create(rig, "weight", weight=step, reason=f"canary {step}")
-    await create(rig, "weight", weight=70, reason="peak", keep_others=True)
-    assert reasons((await delete(rig))["kept"]) == ["canary 50", "old disk"]
+        await create(rig, "weight", by="ci", by_token=True, weight=step, reason=f"canary {step}")
+    await create(rig, "weight", by="ci", by_token=True, weight=70, reason="peak", keep_others=True)
+    assert reasons((await delete(rig, reason="peak"))["kept"]) == ["canary 50", "old disk"]
 
 
 @pytest.mark.parametrize(
@@ -215,7 +200,7 @@ async def test_only_the_token_that_has_set_weight_0_replaces_it(
 ) -> None:
     rig = await start(TWO)
     await create(rig, "weight", by=first[0], by_token=first[1], weight=0, reason="load 99")
-    with contextlib.nullcontext() if expected else pytest.raises(ApiError, match="no effect"):
+    with contextlib.nullcontext() if expected else still_out():
         await create(rig, "weight", by=second[0], by_token=second[1], weight=5, reason="load 10")
     assert await weight(rig) == expected
 
@@ -231,7 +216,7 @@ async def test_the_limit_of_an_author_evicts_nothing_and_spares_others(start: St
         await create(rig, "drain", **target, by="ci", by_token=True, reason="one more")
     await create(rig, "drain", **target, by="ci", by_token=True, reason="job 0")
     await create(rig, "drain", **target, reason="repair")
-    assert len((await delete(rig, **target))["kept"]) == MAX_PER_AUTHOR
+    assert len((await delete(rig, **target, reason="repair"))["kept"]) == MAX_PER_AUTHOR
     if not target:
         await create(rig, "disable", by="ci", by_token=True, reason="disk")
         assert await weight(rig) is None
@@ -243,7 +228,15 @@ async def test_a_longer_stored_list_loads_whole_and_costs_linear_work(
 ) -> None:
     count = 1000
     stored = [
-        Override(action=Action.WEIGHT, server=A, weight=n, by="root", reason=f"load {n}", created_at=float(n))
+        Override(
+            action=Action.WEIGHT,
+            server=A,
+            weight=n,
+            by="root",
+            by_token=True,
+            reason=f"load {n}",
+            created_at=float(n),
+        )
         for n in range(1, count + 1)
     ]
     content = {"overrides": [override.as_json() for override in stored]}
@@ -255,8 +248,8 @@ async def test_a_longer_stored_list_loads_whole_and_costs_linear_work(
     assert await weight(rig) == count
     await create(rig, "drain", by="anna")
     assert len((await delete(rig, by="anna"))["kept"]) == count
-    assert len((await create(rig, "weight", weight=7, reason="load 0"))["replaced"]) == count
-    await delete(rig)
+    assert len((await create(rig, "weight", weight=7, by_token=True, reason="0"))["replaced"]) == count
+    await delete(rig, reason="0")
     assert await weight(rig) == 1
     assert next(comparisons) < 10 * count
 
@@ -269,11 +262,16 @@ async def test_keep_others_leaves_an_override_without_a_reason(start: Start) -> 
     assert await weight(rig) is None
 
 
-async def test_without_a_reason_a_caller_ends_its_own_drain(start: Start) -> None:
+@pytest.mark.parametrize("target", [{}, NODE])
+async def test_without_a_reason_only_a_token_ends_its_own_drain(start: Start, target) -> None:
     rig = await start(TWO)
-    await create(rig, "drain", by="ci for anna", reason="deployment")
-    await create(rig, "drain", reason="repair", seconds=3600.0)
-    assert reasons((await delete(rig, by="ci"))["deleted"]) == ["deployment"]
+    Announced(rig, "192.0.2.1")
+    await create(rig, "drain", **target, by="ci for anna", by_token=True, reason="deployment")
+    await create(rig, "drain", **target, reason="repair", seconds=3600.0)
+    for by, by_token in (("root", False), ("root", True), ("ci", False)):
+        with still_out():
+            await delete(rig, **target, by=by, by_token=by_token)
+    assert reasons((await delete(rig, **target, by="ci", by_token=True))["deleted"]) == ["deployment"]
 
 
 async def test_the_list_has_the_covered_ones_and_their_connections(start: Start) -> None:
@@ -310,15 +308,15 @@ async def test_a_deployment_leaves_the_longer_drain_of_an_address(
     name = target.get("vip", ALL)
     await create(rig, "drain", **target, reason="repair")
     await create(rig, "drain", **target, reason="deployment", seconds=600.0)
-    assert reasons((await delete(rig, **target))["kept"]) == ["repair"]
+    assert reasons((await delete(rig, **target, reason="deployment"))["kept"]) == ["repair"]
     await create(rig, "drain", **target, reason="deployment", seconds=0.01)
     await until(lambda: len(drains.all_of(name, 0.0)) == 1)
-    with pytest.raises(ApiError, match="no override with the reason"):
+    with still_out():
         await delete(rig, **target, reason="deployment")
     assert drains.current[name].reason == "repair"
     assert (await create(rig, "drain", **target))["replaced"] == []
     assert reasons((await delete(rig, **target))["still_drained"]) == ["repair"]
-    assert (await delete(rig, **target))["still_drained"] == []
+    assert (await delete(rig, **target, reason="repair"))["still_drained"] == []
     assert drains.current == {}
 
 

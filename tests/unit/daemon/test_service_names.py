@@ -151,7 +151,7 @@ async def test_an_override_by_name_holds_for_all_services_of_that_name(rig, ask)
 async def test_events_and_metrics_have_the_name_and_the_log_does_not(rig, ask):
     await rig.fails(B)
     await ask("weight", A, "5", "--service", "10.0.0.1:80")
-    await ask("undrain", A, "--service", "10.0.0.1:80")
+    await ask("enable", A, "--service", "10.0.0.1:80")
 
     events = [entry.fields for entry in rig.balancer.event_log.ring if "service" in entry.fields]
     assert {(event["service"], event.get("service_name")) for event in events} >= {

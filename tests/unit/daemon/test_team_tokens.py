@@ -200,7 +200,8 @@ async def test_a_team_sees_an_override_for_all_services_and_cannot_undo_it(rig, 
 
     (listed,) = (await remote.get(SHOP, "/v1/overrides"))["overrides"]
     assert (listed["server"], listed["by"], listed["servers"]) == (SHARED, "admin", 1)
-    assert (await remote.ask(SHOP, "DELETE /v1/overrides", server=SHARED))[0] == 404
+    status, text = await remote.ask(SHOP, "DELETE /v1/overrides", server=SHARED)
+    assert (status, json.loads(text)["error"]["hint"]) == (409, "ask an operator of the node")
     status, text = await remote.ask(
         SHOP, "POST /v1/overrides", action="weight", weight=5, server=f"{SHARED}:80"
     )
@@ -224,38 +225,28 @@ async def test_a_server_that_an_operator_has_taken_out_stays_out(rig, remote, sc
                 assert not (await rig.table())["TCP 10.0.0.1:80"].get(f"{SHARED}:80")
                 await remote.ask(SHOP, "DELETE /v1/overrides", server=spelling)
                 assert not (await rig.table())["TCP 10.0.0.1:80"].get(f"{SHARED}:80")
-        assert (await remote.ask(ADMIN, "DELETE /v1/overrides", server=server, **scope))[0] == 200
+        await remote.ask(ADMIN, "DELETE /v1/overrides", server=SHARED)
+        await remote.ask(ADMIN, "DELETE /v1/overrides", server=SHARED)
         assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 1
 
 
-async def test_an_answer_names_the_override_that_prevails(remote):
-    await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=f"{SHARED}:80")
-    weight = {"action": "weight", "weight": 5, "server": SHARED}
-
-    status, text = await remote.ask(SHOP, "POST /v1/overrides", **weight)
-    assert (status, json.loads(text)["error"]["code"]) == (409, "no-effect")
-    for route, body in (("POST /v1/overrides", weight), ("DELETE /v1/overrides", {"server": SHARED})):
-        _, text = await remote.ask(ADMIN, route, **body)
-        assert [(other["action"], other["by"]) for other in json.loads(text)["prevailing"]] == [
-            ("drain", "shop")
-        ]
+@pytest.mark.parametrize("scope", [{}, {"service": "shop"}], ids=["all", "shop"])
+async def test_a_team_can_drain_under_the_weight_of_an_operator_but_not_change_it(rig, remote, scope):
+    weight = {"action": "weight", "server": SHARED}
+    await remote.ask(ADMIN, "POST /v1/overrides", **weight, **scope, weight=5)
+    assert (await remote.ask(SHOP, "POST /v1/overrides", **weight, weight=9))[0] == 403
+    assert (await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=SHARED))[0] == 200
+    assert (await remote.ask(SHOP, "DELETE /v1/overrides", server=SHARED))[0] == 200
+    assert (await remote.ask(SHOP, "DELETE /v1/overrides", server=SHARED))[0] == (403 if scope else 409)
+    assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 5
 
 
 async def test_a_drain_names_the_disable_that_prevails_and_outlasts_it(rig, remote):
     await remote.ask(ADMIN, "POST /v1/overrides", action="disable", server=SHARED)
-    _, text = await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=SHARED)
+    _, text = await remote.ask(SHOP, "POST /v1/overrides", action="drain", server=SHARED, reason="release")
     assert [other["action"] for other in json.loads(text)["prevailing"]] == ["disable"]
     await remote.ask(ADMIN, "DELETE /v1/overrides", server=SHARED)
     assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == 0
-
-
-@pytest.mark.parametrize("token", [ADMIN, SHOP], ids=["operator", "team"])
-async def test_a_later_weight_makes_an_exception_until_the_next_drain(rig, remote, token):
-    drain = {"action": "drain", "server": SHARED}
-    weight = {"action": "weight", "weight": 5, "server": f"{SHARED}:80", "service": "shop"}
-    for body, expected in ((drain, 0), (weight, 5), (drain, 0)):
-        assert (await remote.ask(token, "POST /v1/overrides", **body))[0] == 200
-        assert (await rig.table())["TCP 10.0.0.1:80"][f"{SHARED}:80"] == expected
 
 
 async def test_an_override_stays_with_its_service_when_the_name_changes(rig, remote):

@@ -24,6 +24,8 @@ async def test_a_server_is_drained_disabled_and_reweighed(mock_daemon):
     await lb.disable(TWO, service=WEB)
     assert (await lb.table())[WEB] == {ONE: 1}
     await lb.enable(TWO, service=WEB)
+    assert (await lb.table())[WEB] == {ONE: 1, TWO: 5}
+    await lb.enable(TWO, service=WEB)
     assert await lb.table() == first
     with pytest.raises(LookupError, match="10.0.0.3"):
         await lb.drain("10.0.0.3:80")
