@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import socket
@@ -14,6 +15,7 @@ import pytest
 from aiohttp import ClientSession
 from chromium import Page
 
+from keepalive_py.client.blocking import Client
 from keepalive_py.client_address.ebpf.counters import INSERT_COUNTERS
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
@@ -231,7 +233,7 @@ async def test_an_operator_drains_and_undrains_by_keyboard(page: Page, show: Sho
     await seen.daemon.expect_service("TCP 192.0.0.1:80", {ONE: 0, TWO: 1, THREE: 1})
     await page.until("document.querySelector('.drained')?.innerText.includes('new disk')")
     await page.until("document.querySelector('[data-filter=held] .n').innerText === '1'")
-    await page.click(f"[data-focus='undrain {ONE}']")
+    await page.click("#detail .drained button")
     await page.until("!document.querySelector('.drained')")
     await seen.daemon.expect_service("TCP 192.0.0.1:80", {ONE: 1, TWO: 1, THREE: 1})
     await page.press("Escape")
@@ -263,24 +265,66 @@ async def test_a_refusal_does_not_suggest_what_the_page_cannot_do(page: Page, sh
     assert refusal.endswith("use keepalive-ctl with --force")
 
 
-async def test_an_operator_drains_the_node(page: Page, show: Show) -> None:
-    seen = await show(config())
-    await page.click("#node")
+async def set_by_a_colleague(tmp_path, **body):
+    client = Client(str(tmp_path / "control.sock"))
+    await asyncio.to_thread(client.post, "/v1/overrides", **body, on_behalf_of="anna")
+
+
+async def wait_told(page, *texts):
+    for text in texts:
+        await page.until(f"document.querySelector('#toast').innerText.includes({json.dumps(text)})")
+
+
+@pytest.mark.parametrize(
+    ("target", "buttons"),
+    [
+        ({"server": ONE, "action": "disable"}, ["#row-0", f"[data-focus='drain {ONE}']"]),
+        ({"server": "10.0.0.1", "action": "weight", "weight": 5}, ["#row-0", f"[data-focus='drain {ONE}']"]),
+        ({"vip": "192.0.0.1", "action": "drain"}, ["[data-focus='address 192.0.0.1']"]),
+        ({"node": True, "action": "drain"}, ["#node"]),
+    ],
+    ids=["disable", "weight", "address", "node"],
+)
+async def test_each_button_ends_its_own_override_and_asks_for_a_colleagues(
+    page, show, tmp_path, target, buttons
+):
+    await show(config())
+    await set_by_a_colleague(tmp_path, **target, reason="compromised")
+    await page.until("document.querySelector('#overrides').innerText.includes('for anna: compromised')")
+    for button in buttons:
+        await page.click(button)
     await page.until("document.querySelector('#dialog').open")
-    await page.type("switch is replaced")
+    await page.type("  ")
     await page.press("Enter")
-    await page.until("document.querySelector('#node').innerText === 'Undrain node'")
-    work = seen.daemon.announcer.task
-    assert work is not None
-    assert {drain.reason for drain in work.drains.current.values()} == {"switch is replaced"}
-    told = "document.querySelector('#attention').innerText"
-    await page.until(f"{told}.includes('This node is drained')")
-    assert "switch is replaced" in await text_of(page, "#attention")
-    await page.click("#node")
-    await page.until(
-        f"document.querySelector('#node').innerText === 'Drain node…' && {told} === 'No problems.'"
-    )
+    await page.type("mine")
+    await page.press("Enter")
+    await wait_told(page, "Set: ", ": mine.")
+    place = "#detail" if "server" in target else "#overrides"
+    await page.click(f"{place} [data-focus$=': mine']")
+    await wait_told(page, "Ended: ", ": mine. This still holds: ", "compromised")
+    await page.until(f"document.querySelectorAll('{place} .drained').length === 1")
+    for answer, left in (("#confirm-cancel", ["compromised"]), ("#confirm-go", [])):
+        await page.click(f"{place} [data-focus$=': compromised']")
+        await page.click(answer)
+        await page.until("!document.querySelector('#confirm').open")
+        if not left:
+            await wait_told(page, "Ended: ", "compromised. ")
+            await page.until("!document.querySelector('.drained')")
+        listing = await asyncio.to_thread(Client(str(tmp_path / "control.sock")).get, "/v1/overrides")
+        assert [row["reason"] for row in listing["overrides"] + listing["addresses"]] == left
     assert page.complaints == []
+
+
+async def test_the_second_click_of_a_double_click_does_nothing(page, show, tmp_path):
+    await show(config())
+    await set_by_a_colleague(tmp_path, server=ONE, action="drain")
+    button = "document.querySelector('#overrides button')"
+    await page.until(button)
+    for count in (2, 1):
+        await page.eval(
+            f"{button}.dispatchEvent(new MouseEvent('click', {{bubbles: true, detail: {count}}}))"
+        )
+        assert await page.eval("document.querySelector('#confirm').open") == (count == 1)
 
 
 async def test_an_operator_drains_one_address_by_keyboard(page: Page, show: Show) -> None:
@@ -297,8 +341,9 @@ async def test_an_operator_drains_one_address_by_keyboard(page: Page, show: Show
     assert list(work.drains.current) == ["192.0.0.1"]
     focused = "document.activeElement.dataset.focus === 'address 192.0.0.1'"
     await page.until(f"{focused} && document.activeElement.innerText.startsWith('192.0.0.1 ')")
+    await page.eval("document.querySelector('#overrides button').focus()")
     await page.press("Enter")
-    await page.until(f"{told} === 'No problems.' && {focused}")
+    await page.until(f"{told} === 'No problems.'")
     assert not work.drains.current
     assert page.complaints == []
 

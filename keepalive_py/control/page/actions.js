@@ -1,16 +1,35 @@
-// Actions of operators: drain, undrain, run checks.
+// Actions of operators: drain, end an override, run checks.
 
 import { $, toast } from "./dom.js";
 import { ask } from "./api.js";
+import { describe, targetOf } from "./overrides.js";
+import { store } from "./store.js";
+
+const OWN_KEY = "keepalive_py overrides"; // the times of the overrides that this tab has set
+
+// The second click of a double click may meet another button, because the first has changed the page.
+addEventListener(
+  "click",
+  (event) => {
+    if (event.detail < 2 || !event.target.closest("button")) return;
+    event.preventDefault();
+    event.stopPropagation();
+  },
+  true,
+);
 
 let target = null; // of the open dialog
 
 /** `done` is called after each change. */
 export function makeActions(done) {
   const dialog = $("dialog");
+  $("confirm-cancel").addEventListener("click", () => $("confirm").close());
   $("dialog-cancel").addEventListener("click", () => dialog.close());
   $("dialog-form").addEventListener("submit", async (event) => {
     event.preventDefault();
+    const reason = $("dialog-reason");
+    reason.value = reason.value.trim();
+    if (!reason.reportValidity()) return;
     $("dialog-go").disabled = true;
     try {
       await drain(target);
@@ -28,9 +47,7 @@ export function makeActions(done) {
     if (what === "drain node") return openNode();
     if (what === "drain address") return openAddress(place);
     try {
-      if (what === "undrain node") await undrainNode();
-      else if (what === "undrain address") await undrainAddress(place);
-      else if (what === "undrain") await undrain(server, place);
+      if (what === "end") await end(server);
       else await check(service, server, place);
       done();
     } catch (error) {
@@ -41,7 +58,7 @@ export function makeActions(done) {
 
 function open(service, server, place) {
   target = { service, server, place };
-  $("dialog-service").textContent = service.service;
+  $("dialog-service").textContent = [service.service_name, service.service].filter(Boolean).join(" ");
   $("dialog-scope").hidden = false;
   show(`Drain ${place}`, "It gets no new connections. Existing connections and its checks continue.");
 }
@@ -64,7 +81,7 @@ function openAddress(place) {
 function show(title, text) {
   $("dialog-title").textContent = title;
   $("dialog-text").textContent = text;
-  $("dialog-reason").value = "";
+  $("dialog-form").reset();
   $("dialog-trouble").hidden = true;
   $("dialog").showModal();
   $("dialog-reason").focus();
@@ -77,39 +94,53 @@ async function drain({ service, place, node, vip }) {
   if (node) selection = { node };
   else if (vip) selection = { vip };
   else if (scope === "service") selection.service = service.service;
-  await ask("POST", "/v1/overrides", {
+  const reply = await ask("POST", "/v1/overrides", {
     action: "drain",
     ...selection,
-    reason: $("dialog-reason").value.trim(),
+    reason: $("dialog-reason").value,
     ...(seconds ? { seconds: Number(seconds) } : {}),
   });
-  toast(`${node ? "This node" : place} is draining.`);
+  const [created] = reply.overrides || reply.addresses;
+  sessionStorage.setItem(OWN_KEY, JSON.stringify([...ownTimes(), created.created_at]));
+  toast(`Set: ${describe(created)}. ${stillHolds(reply)}`);
 }
+
+const ownTimes = () => JSON.parse(sessionStorage.getItem(OWN_KEY) || "[]");
+
+/** Everybody may be root on the control socket, so only a token proves that an earlier override is one's own. */
+const isOwn = (override) =>
+  ownTimes().includes(override.created_at) || (override.by_token && override.by === store.caller);
 
 function stillHolds(reply) {
   const [other] = [...(reply.prevailing || []), ...(reply.kept || [])];
   const [idle] = reply.idle || [];
-  if (idle && !other) return `${idle.server} gets no connections yet: it is ${idle.state}.`;
-  return (
-    other && `This still holds: ${other.action} by ${other.by || "unknown"}${other.reason ? `: ${other.reason}` : ""}.`
+  if (other) return `This still holds: ${describe(other)}.`;
+  return idle ? `${idle.server} gets no connections yet: it is ${idle.state}.` : "";
+}
+
+function confirmEnd(override) {
+  const dialog = $("confirm");
+  $("confirm-text").textContent = describe(override);
+  dialog.returnValue = "";
+  dialog.showModal();
+  return new Promise((answer) =>
+    dialog.addEventListener("close", () => answer(dialog.returnValue === "end"), { once: true }),
   );
 }
 
-async function undrainNode() {
-  const reply = await ask("DELETE", "/v1/overrides?node=true");
-  toast(stillHolds(reply) || "The drain has ended. VRRP or BGP decides when clients return.");
-}
-
-async function undrainAddress(vip) {
-  const reply = await ask("DELETE", `/v1/overrides?${new URLSearchParams({ vip })}`);
-  toast(stillHolds(reply) || `${vip} is announced again while its services are healthy.`);
-}
-
-async function undrain(server, place) {
-  const { server: name, service, reason, action } = server.override;
-  const query = { server: name, prefer: action, ...(service ? { service } : {}), ...(reason ? { reason } : {}) };
-  const reply = await ask("DELETE", `/v1/overrides?${new URLSearchParams(query)}`);
-  toast(stillHolds(reply) || `${place} takes connections again.`);
+/** End exactly this override: its time tells it from one that has replaced it meanwhile. */
+async function end(override) {
+  if (!isOwn(override) && !(await confirmEnd(override))) return;
+  const { server, service, vip, node, reason, created_at } = override;
+  const target = Object.entries({ server, service, vip, node, reason }).filter(([, value]) => value);
+  const query = new URLSearchParams([...target, ["created_at", created_at]]);
+  const reply = await ask("DELETE", `/v1/overrides?${query}`).catch((error) => {
+    if (error.details?.code === "still-out") return error.details;
+    throw error;
+  });
+  const ended = reply.deleted.length ? `Ended: ${describe(override)}.` : "That override had ended already.";
+  const back = server ? `${targetOf(override)} takes connections again.` : "VRRP or BGP decides when clients return.";
+  toast(`${ended} ${stillHolds(reply) || back}`);
 }
 
 async function check(service, server, place) {

@@ -2,6 +2,7 @@
 // other sites.
 
 const RESPONSE_TIMEOUT = 15000; // ms
+const CHANGE_TIMEOUT = 30000; // ms; a drain waits up to 25 s for another node to take over
 const STORAGE_KEY = "keepalive_py token";
 
 /** `plain` is the message without the hint, which is for other clients. */
@@ -39,12 +40,16 @@ export async function enter() {
 }
 
 export async function ask(method, path, body) {
+  const timeout = method === "GET" ? RESPONSE_TIMEOUT : CHANGE_TIMEOUT;
   const response = await fetch(path, {
     method,
     headers: headers(body === undefined ? {} : { "Content-Type": "application/json" }),
     body: body === undefined ? undefined : JSON.stringify(body),
-    signal: AbortSignal.timeout(RESPONSE_TIMEOUT),
+    signal: AbortSignal.timeout(timeout),
     cache: "no-store",
+  }).catch((error) => {
+    if (method === "GET" || error.name !== "TimeoutError") throw error;
+    throw new Error(`The daemon has not answered within ${timeout / 1000} s. It may still have made the change.`);
   });
   if (response.ok) return response.json();
   throw await refusal(response);
@@ -59,7 +64,8 @@ async function refusal(response) {
   const text = reply.error
     ? [reply.error.message, hint].filter(Boolean).join("; ")
     : `HTTP status ${response.status}`;
-  return response.status === 401 ? new Unauthorised(text, reply.error?.message || text) : new Error(text);
+  if (response.status === 401) return new Unauthorised(text, reply.error?.message || text);
+  return Object.assign(new Error(text), { details: reply.error });
 }
 
 /** Follow server-sent events and reconnect for ever. EventSource cannot send a token. */

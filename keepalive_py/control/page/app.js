@@ -14,6 +14,7 @@ import {
   showNetwork,
   showTiles,
 } from "./panels.js";
+import { showOverrides } from "./overrides.js";
 import { showRedundancy } from "./redundancy.js";
 import { makeRow, showRow } from "./services.js";
 import { counted, selected, store, update } from "./store.js";
@@ -64,6 +65,7 @@ async function refresh() {
     const before = store.at;
     update(await get("/v1/overview"));
     if (store.at !== before) view.changed = Date.now(); // a busy daemon repeats a response for a while
+    await refreshOverrides();
     if (view.open) await refreshDetail();
     view.answered = Date.now();
     view.failure = "";
@@ -98,6 +100,7 @@ async function loadCaller() {
   const caller = await get("/v1/caller");
   store.caller = caller.name;
   store.role = caller.role;
+  store.isTeam = Boolean(caller.services);
   say($("who"), `${caller.name} · ${caller.role}`);
 }
 
@@ -143,6 +146,7 @@ function show() {
   showAttention(open);
   showClientAddresses();
   showNetwork(act);
+  showOverrides(act);
   const parts = [
     `version ${summary.version}`,
     `up ${age(summary.uptime_seconds)}`,
@@ -274,12 +278,22 @@ async function followAddress() {
   }
 }
 
+async function refreshOverrides() {
+  const { overrides, drains } = store.summary; // for a team, `overrides` omits those of all services
+  const mayHaveSome = overrides || drains?.length || store.isTeam;
+  const found = mayHaveSome ? await get("/v1/overrides") : { addresses: [], overrides: [] };
+  store.overrides = [...found.addresses, ...found.overrides];
+}
+
 async function refreshDetail() {
   const name = view.open,
     found = await get(`/v1/services?service=${encodeURIComponent(name)}`);
+  const { overrides } = store.overrides.length
+    ? await get(`/v1/overrides?service=${encodeURIComponent(name)}`)
+    : { overrides: [] };
   if (view.open !== name) return;
   const row = found.services.find((each) => each.service === name) || found.services[0]; // a mark selects both families
-  if (row) showDetail(row, act, close);
+  if (row) showDetail({ ...row, overrides }, act, close);
   else close();
 }
 
@@ -290,7 +304,7 @@ addEventListener("online", refresh);
 document.addEventListener("visibilitychange", () => {
   if (!document.hidden) refresh();
 });
-$("node").addEventListener("click", () => act($("node").dataset.drained === "true" ? "undrain node" : "drain node"));
+$("node").addEventListener("click", () => act("drain node"));
 $("retry").addEventListener("click", refresh);
 $("find").addEventListener("input", showList);
 $("sort").addEventListener("change", showList);

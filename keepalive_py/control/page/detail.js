@@ -1,6 +1,7 @@
 // Details of a virtual server: its real servers and their checks.
 
 import { $, age, count, fill, h, short, took, when } from "./dom.js";
+import { covers, overrideLine } from "./overrides.js";
 import { draw, spark } from "./spark.js";
 import { MARKS, append, describeState, store, worstFirst } from "./store.js";
 
@@ -23,7 +24,7 @@ export function forget() {
   curves = new Map();
 }
 
-/** Show a row of /v1/services. Focus and scroll position stay. */
+/** Show a row of /v1/services, with its `overrides`. Focus and scroll position stay. */
 export function showDetail(full, act, close) {
   const place = $("detail"),
     service = store.byName.get(full.service);
@@ -104,7 +105,7 @@ function serverOf(full, server, act, isBrief) {
     mark,
     h("span", { class: "who" }, name, h("span", { class: `pill ${MARKS[state]}` }, LABELS[state] || state)),
     actions,
-    ...held(server),
+    ...held(full, server, place, act),
     ...handshakes(server.clients),
     h(
       "div",
@@ -160,18 +161,9 @@ function handshakes(clients) {
   ];
 }
 
-function held(server) {
-  const override = server.override;
-  if (!override) return [];
-  const until = override.expires_at ? `, until ${when(override.expires_at)}` : "";
-  const down = server.alive ? "" : "; its checks also fail";
-  return [
-    h(
-      "div",
-      { class: "drained" },
-      `by ${override.by || "unknown"}${override.reason ? `: ${override.reason}` : ""}${until}${down}`,
-    ),
-  ];
+function held(full, server, place, act) {
+  const lines = full.overrides.filter((each) => covers(each, place)).map((each) => overrideLine(each, act));
+  return server.override && !server.alive ? [...lines, h("div", { class: "more" }, "its checks also fail")] : lines;
 }
 
 function buttons(full, server, place, state, act) {
@@ -187,7 +179,7 @@ function buttons(full, server, place, state, act) {
       },
       word,
     );
-  return [make("Check now", "check"), server.override ? make("Undrain", "undrain") : make("Drain…", "drain")];
+  return [make("Check now", "check"), make("Drain…", "drain")];
 }
 
 function checkOf(check) {

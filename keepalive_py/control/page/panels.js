@@ -366,13 +366,9 @@ export function showClientAddresses() {
 export function showNetwork(act) {
   const { announcer } = store;
   const replication = store.summary.session_replication;
-  const vips = Object.values(announcer?.vips || {}),
-    drained = Boolean(announcer?.drains?.[NODE]);
+  const vips = Object.values(announcer?.vips || {});
   $("network-panel").hidden = !announcer?.vips && !replication && $("client-addresses").hidden;
   say($("network-title"), announcer?.vips ? "Announcements" : "Network");
-  $("node").hidden = !vips.length || store.role !== "operator";
-  $("node").dataset.drained = String(drained);
-  say($("node"), drained ? "Undrain node" : "Drain node…");
   const text = JSON.stringify([announcer, store.role, replication]);
   if ($("network").dataset.text === text) return;
   $("network").dataset.text = text;
@@ -383,7 +379,7 @@ export function showNetwork(act) {
   }
   say($("network-count"), `${vips.filter((vip) => vip.state === "announced").length} of ${vips.length} announced`);
   const chips = Object.entries(announcer.vips).map(([address, vip]) =>
-    h("li", {}, chip(address, vip, Boolean(announcer.drains?.[address]), act)),
+    h("li", {}, chip(address, vip, act)),
   );
   fill($("network"), [
     tree(announcer),
@@ -394,8 +390,8 @@ export function showNetwork(act) {
 
 const VIP_STATES = { announced: "ok", last_resort: "held", draining: "held", withdrawn: "held", not_announced: "bad" };
 
-/** Show an address. Operators can click it to drain or undrain the address. */
-function chip(address, vip, drained, act) {
+/** Show an address. Operators can click it to drain the address. */
+function chip(address, vip, act) {
   const state = vip.state.replace("_", " "),
     why = [
       state,
@@ -408,17 +404,15 @@ function chip(address, vip, drained, act) {
   const label = vip.state === "announced" ? address : `${address} ${state}`;
   const looks = { class: `pill vip ${VIP_STATES[vip.state] || ""}`, title: why };
   if (store.role !== "operator") return h("span", { ...looks, "aria-label": `${address}: ${why}` }, label);
-  const what = drained ? "undrain address" : "drain address",
-    word = drained ? "Undrain" : "Drain";
   return h(
     "button",
     {
       ...looks,
       type: "button",
       "data-focus": `address ${address}`,
-      "aria-label": `${address}: ${why}. ${word}`,
-      title: `${why}\n${word} this address`,
-      onclick: () => act(what, null, null, address),
+      "aria-label": `${address}: ${why}. Drain`,
+      title: `${why}\nDrain this address`,
+      onclick: () => act("drain address", null, null, address),
     },
     label,
   );

@@ -12,6 +12,8 @@ export const store = {
   at: 0,
   role: "read-only",
   caller: "",
+  isTeam: false, // the token is limited to some services
+  overrides: [],
   events: [],
   total: [],
   curves: new Map(),
