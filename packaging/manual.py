@@ -47,7 +47,7 @@ CTL_STATUSES = {
     "2": "The command line is wrong, or no daemon answers. For checks try and toa verify: the test cannot "
     "run. For local-addresses: an address is nearly full.",
     "3": "A reload waits for confirmation.",
-    "5": "For undrain and enable: another drain or disable keeps the target out.",
+    "5": "For undrain, enable and weight: another override remains.",
     "70": "A bug; KEEPALIVE_PY_DEBUG=1 shows where.",
     "130": "The command was interrupted.",
 }
