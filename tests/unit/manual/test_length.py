@@ -7,7 +7,7 @@ MAX_WORDS = 1500
 READ_THROUGH = {"concepts", "first-service", "first-cluster", "runbook"}
 NO_GUIDES = {
     "architecture", "commands", "development", "kernel", "measurements", "problems",
-    "reference", "reference-api", "reference-differences", "reference-kit", "reference-library",
+    "reference", "reference-api", "reference-differences", "reference-kit", "reference-library", "upgrade",
 }  # fmt: skip
 
 
