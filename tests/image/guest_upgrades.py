@@ -100,7 +100,7 @@ def start(first: Node, second: Node, *, has_etcd: bool) -> None:
     wait_served(first, second)
     wait_may_stop(first)
     if has_etcd:
-        first.run("keepalive-ctl cluster config put --wait 3m")
+        first.run("keepalive-ctl cluster config put")
     for node in (first,) if has_etcd else (first, second):
         node.run("keepalive-ctl weight 10.1.0.21 3 --reason lasting")
 
@@ -127,6 +127,11 @@ def remembered(node: Node) -> object:
     return overrides[0]["created_at"], {each["digest"] for each in history}
 
 
+def bfd_changes(node: Node) -> list[str]:
+    """Return the lines of the log in which the BFD session has changed the priority. It has come up once."""
+    return node.run("journalctl --unit keepalive-py | grep 'Changing effective priority'").splitlines()
+
+
 def hand_over(master: Node, backup: Node, meanwhile: str = "true") -> None:
     """Move the addresses away and back. Only connections that are too young for a copy may fail."""
     began = time.monotonic()
@@ -146,16 +151,16 @@ def upgrade_and_go_back(first: Node, second: Node) -> None:
     for packages in ("present", "previous"):
         for name, node in (("backup", second), ("master", first)):
             wait_may_stop(node)
-            before, began = (node.pid(), remembered(node)), time.monotonic()
+            peer = first if node is second else second
+            before, began = (node.pid(), remembered(node), bfd_changes(peer)), time.monotonic()
             with step(f"the {name} installs the {packages} packages"):
                 node.run(f"{INSTALL} /srv/{packages}/*.deb; keepalive-ctl version --wait 1m")
                 wait_served(first, second)
             cost = measure(began)
             assert (cost["lost"], cost["failed"]) == (0, 0), f"{cost}\n{node.journal()}"
             assert (running(node) == previous) == (packages == "previous")
-            assert (node.pid(), remembered(node)) == before
+            assert (node.pid(), remembered(node), bfd_changes(peer)) == before
             if (packages, node) == ("present", second):
-                assert "is down" not in first.run("journalctl --unit keepalive-py | grep -i bfd").lower()
                 hand_over(first, second)  # between two releases
 
 
