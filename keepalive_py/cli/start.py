@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.version import running_on, title
 from keepalive_py.config.model import GlobalDefs
+from keepalive_py.daemon.default_state import load_with_default_state
 from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
@@ -111,7 +112,10 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     gc.collect()
     gc.freeze()
     with gc_frozen_after():
-        loaded = load_at_start(options, is_upgrade=upgrade.IS_SUCCESSOR)
+        if upgrade.IS_SUCCESSOR:
+            loaded = load_at_start(options, is_upgrade=True)
+        else:
+            loaded = load_with_default_state(options)
     # A saved configuration runs in place of the files. `instead_of` is what was read from the files.
     if loaded.instead_of is not None:
         log.log_diagnostics(loaded.instead_of.errors)

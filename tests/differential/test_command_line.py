@@ -31,7 +31,7 @@ virtual_server 192.0.2.10 80 {
 """
 # In namespaces of its own, with an empty /run, so that the daemon can use its default files.
 RUN = """
-cd /; mount -t tmpfs run /run; cat >/run/k.conf
+cd /; mount -t tmpfs run /run; mount -t tmpfs state /var/lib; cat >/run/k.conf
 ip link add eth0 type veth peer name eth1; ip address add 192.0.2.1/24 dev eth0
 ip link set eth0 up; ip link set eth1 up
 await() { for _ in $(seq 600); do "$@" && return; sleep 0.1; done; cat /run/log; exit 1; }

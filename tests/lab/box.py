@@ -21,6 +21,7 @@ THEIRS = Path(os.environ.get("KEEPALIVED") or shutil.which("keepalived") or "/us
 LIMIT = 120  # s
 SETUP = """
 mount -t tmpfs -o mode=755 none /run
+mount -t tmpfs -o mode=755 none /var/lib
 mount -t tmpfs -o mode=755 none /etc/keepalived
 mount --bind "$1" /usr/sbin/keepalived
 shift
@@ -41,8 +42,8 @@ while sleep 1000; do :; done
 
 
 class Box:
-    """`program` is its /usr/sbin/keepalived. It has 192.0.2.1/24 on eth0, and an empty /run, /tmp and
-    /etc/keepalived. `close` ends all its processes."""
+    """`program` is its /usr/sbin/keepalived. It has 192.0.2.1/24 on eth0, and an empty /run, /tmp, /var/lib
+    and /etc/keepalived. `close` ends all its processes."""
 
     def __init__(self, program: Path, *shared: Path) -> None:
         needed = [path for path in (ROOT, Path(sys.prefix), *shared) if path.is_relative_to("/tmp")]

@@ -12,7 +12,7 @@ import subprocess
 from pathlib import Path
 
 SETUP = """
-mount -t tmpfs run /run
+mount -t tmpfs run /run; mount -t tmpfs state /var/lib
 for n in 0 1 2; do
     echo "link add eth$n address 02:00:00:00:00:1$n up type veth peer name end$n"
     echo "address add 172.16.$n.1/24 dev eth$n"

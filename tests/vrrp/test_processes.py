@@ -319,6 +319,7 @@ def test_a_node_that_cannot_add_addresses_or_hear_adverts_is_in_fault(pair):
 def test_as_first_process_of_a_container_with_a_full_run_and_read_only_sysctls(pair):
     node = pair.a
     mounts = "mount -t tmpfs -o size=4k none /run; echo >/run/filler; mount -o bind,ro /proc/sys /proc/sys"
+    mounts += "; mount -t tmpfs -o ro none /var/lib"
     node.daemon.wrapper = ("unshare", "-pf", "--mount-proc", "--kill-child", *in_shell(mounts))
     node.daemon.options = ("-p/run/keepalived.pid",)
     configure(pair, FAST + TRACK + "use_vmac", SCRIPT)

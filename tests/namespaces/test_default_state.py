@@ -1,0 +1,64 @@
+"""A daemon that is started by hand, or in a container, with the default paths."""
+
+import contextlib
+import json
+
+import pytest
+from lab.box import OURS, Box
+
+CONFIG = "/etc/keepalived/keepalived.conf"
+SERVICE = """
+virtual_server 192.0.2.10 80 {
+    protocol TCP
+    real_server 192.0.2.11 80 {
+    }
+    real_server 192.0.2.12 80 {
+    }
+}
+"""
+DAEMON = f"{OURS} --dataplane memory"
+CTL = OURS.with_name("keepalive-ctl")
+SAVED = "ls /var/lib/keepalive_py/config"
+
+
+@pytest.fixture
+def box():
+    with contextlib.closing(Box(OURS)) as made:
+        made.write(CONFIG, SERVICE)
+        yield made
+
+
+def start(box, options="", control="/run/keepalive_py/control.sock"):
+    box.run(f"{DAEMON} {options}")
+    box.wait(f"{CTL} servers --control {control}")
+
+
+def stop(box):
+    box.run("kill $(cat /run/keepalived.pid)")
+    box.wait("test ! -e /run/keepalived.pid")
+
+
+def test_a_disabled_server_stays_out_after_a_restart(box):
+    start(box)
+    box.run(f"{CTL} disable 192.0.2.11")
+    stop(box)
+    start(box)
+    overrides = json.loads(box.run(f"{CTL} overrides --json"))["overrides"]
+    assert [(each["server"], each["action"]) for each in overrides] == [("192.0.2.11", "disable")]
+
+
+@pytest.mark.parametrize(("options", "settings"), [("-p /run/other.pid", ""), ("", "instance other\n")])
+def test_a_daemon_with_another_pid_file_saves_nothing(box, options, settings):
+    box.write(CONFIG, settings + SERVICE)
+    start(box, f"{options} --control /run/other.sock", "/run/other.sock")
+    box.run(f"{CTL} disable 192.0.2.11 --control /run/other.sock")
+    assert box.run("ls /var/lib") == ""
+
+
+def test_a_missing_file_does_not_start_the_generation_of_other_files(box):
+    start(box)
+    box.wait(SAVED)
+    stop(box)
+    status, output = box.call(f"timeout 60 {DAEMON} -n -l -f /etc/keepalived/other.conf")
+    assert status not in (0, 124), output
+    assert "runs instead" not in output
