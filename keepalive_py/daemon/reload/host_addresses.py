@@ -12,14 +12,13 @@ from typing import Final
 from keepalive_py.config.local_addresses import added_ranges, first_within
 from keepalive_py.config.model import Config
 from keepalive_py.config.references import Reference, ipv6_addresses
+from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Address
 
 __all__ = ["address_references"]
 
 IPV4_SETTINGS: Final = "/proc/sys/net/ipv4/conf"
 IPV6_SETTINGS: Final = "/proc/sys/net/ipv6/conf"
-IPV4_ROUTES: Final = "/proc/thread-self/net/route"
-IPV6_ROUTES: Final = "/proc/thread-self/net/ipv6_route"
 
 
 def address_references(config: Config) -> Iterator[Reference]:
@@ -42,10 +41,11 @@ def address_references(config: Config) -> Iterator[Reference]:
 def _gateways() -> set[Address]:
     """Return the next hops of the host's routes. /proc has IPv4 addresses in the byte order of the host."""
     packed = set()
-    with contextlib.suppress(OSError), open(IPV4_ROUTES, encoding="ascii", errors="replace") as routes:
+    net = thread_net()
+    with contextlib.suppress(OSError), open(net / "route", encoding="ascii", errors="replace") as routes:
         next(routes, None)  # the titles of the columns
         packed |= {int(line.split()[2], 16).to_bytes(4, sys.byteorder) for line in routes}
-    with contextlib.suppress(OSError), open(IPV6_ROUTES, encoding="ascii", errors="replace") as routes:
+    with contextlib.suppress(OSError), open(net / "ipv6_route", encoding="ascii", errors="replace") as routes:
         packed |= {bytes.fromhex(line.split()[4]) for line in routes}
     return {ip_address(address) for address in packed if any(address)}
 

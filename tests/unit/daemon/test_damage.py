@@ -180,7 +180,7 @@ def test_an_include_that_is_not_read_is_damaged_only_if_it_has_a_text(edited, tm
 
 def test_local_addresses_must_not_include_a_gateway(edited, tmp_path, monkeypatch):
     routes = tmp_path / "route"
-    monkeypatch.setattr("keepalive_py.daemon.reload.host_addresses.IPV4_ROUTES", routes)
+    monkeypatch.setattr("keepalive_py.daemon.reload.host_addresses.thread_net", lambda: tmp_path)
     for gateway, is_refused in (("10.0.0.49", False), ("10.0.0.57", True)):
         number = int.from_bytes(ip_address(gateway).packed, sys.byteorder)
         routes.write_text(f"Iface Destination Gateway\neth0 00000000 {number:08X}\n")
