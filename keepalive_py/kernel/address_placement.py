@@ -234,8 +234,7 @@ class AddressPlacement(Generic[P]):
             if address.version == 6 and address in wanted
             for name in names
         ]
-        if changes:
-            self._must_deprecate = bool(self.kernel.change_addresses(changes))
+        self._must_deprecate = bool(changes and self.kernel.change_addresses(changes))
 
     def _plan(
         self, wanted: Mapping[Address, P], present: _Addresses, outcome: Outcome, *, repair: bool
