@@ -14,7 +14,7 @@ from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs.nft_objects import digest
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import ACCESS_COPY, PREROUTING, Hook
-from keepalive_py.lab.waiting import equal, eventually
+from keepalive_py.lab.waiting import LabError, equal, eventually
 from keepalive_py.net import Family, Protocol
 from keepalive_py.system import upgrade
 from lab import firewall
@@ -105,10 +105,12 @@ def test_lists_admit_and_deny_clients_of_both_families(chain):
     assert [bool(each) for each in refused.values()] == [True] * 4, refused
     assert "packets refused" in chain.ctl("status")
     chain.daemon.config.write_text(POOLS + "".join((group("allow"), group("deny"), *blocks)))
+    with pytest.raises(LabError, match="would admit nobody"):
+        chain.ctl("reload")
     chain.ctl("reload", "--confirm")
     expect(chain, [], VIP[4])
     chain.daemon.config.write_text(POOLS + "".join((group("deny"), *blocks)).replace(ALLOW, ""))
-    chain.ctl("reload", "--confirm")
+    chain.ctl("reload")
     expect(chain, NUMBERS, VIP[4])
     assert "keepalive_py_access" not in firewall.tables(chain.node)
 

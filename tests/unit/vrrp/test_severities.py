@@ -1,5 +1,6 @@
 """The severity of a problem follows the clients of the pair."""
 
+import contextlib
 from ipaddress import ip_address
 
 import pytest
@@ -132,6 +133,8 @@ def test_which_problems_a_line_expects(line, where, is_note):
 @pytest.mark.parametrize(("line", "severity"), [("nat_mask 255.0.0.0", "note"), ("priorty 5", "warning")])
 async def test_a_line_that_loses_nothing_is_a_note(start, line, severity):
     pair = await start()
+    with contextlib.suppress(RuntimeError):  # its refusal shows what the confirmation accepts
+        await pair["a"].reload(config(101, more=line))
     await pair["a"].reload(config(101, more=line), confirm=True)
     assert await found(pair) == [[f"{severity} unknown_keyword"], []]
 
