@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 from daemon_rig import config_of
 
+from keepalive_py.config.known_blocks import KnownBlocks
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import load
 from keepalive_py.health import lifecycle
 from keepalive_py.notify.script_check import VIOLATION, ScriptChecker
 from keepalive_py.notify.security import ScriptPolicy, daemon_account
@@ -122,3 +125,14 @@ def test_nobody_to_run_it_as(script: Path) -> None:
     assert vs.quorum_up is None
     assert f"Failed to set default user for quorum script {script} up - ignoring" in checker.remarks
     assert f"Unable to set default user for misc script '{script}' 'check' - removing" in checker.remarks
+
+
+def test_each_load_examines_the_scripts_of_a_cached_service(script: Path, tmp_path: Path) -> None:
+    file = tmp_path / "keepalived.conf"
+    file.write_text(config(str(script)))
+    options = Options(config_file=str(file))
+    first = load(options, known=KnownBlocks())
+    assert load(options, known=first.known).config.virtual_servers[0].quorum_up is not None
+    assert first.known.by_first_line
+    script.unlink()
+    assert load(options, known=first.known).config.virtual_servers[0].quorum_up is None
