@@ -149,20 +149,13 @@ def tier_of(service: ServiceState) -> Tier:
 def state_and_weight(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
-    if weight and server.awaited and _has_proven_peer(service, server):
+    if weight and server.awaited and service.has_proven_server(is_backup=server.rs.is_backup):
         return State.WAITING, None
     # `removes_idle` marks a persistent service on DPVS, which would drop the new connections of a server's
     # clients while that server has weight 0.
     if weight == 0 and service.removes_idle:
         return state, None
     return state, weight
-
-
-def _has_proven_peer(service: ServiceState, server: ServerState) -> bool:
-    """Return whether another server of its tier is usable, and awaits no check."""
-    is_backup = server.rs.is_backup
-    usable = service.backups if is_backup else service.primaries + service.kept
-    return usable > service.awaiting[is_backup]
 
 
 def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:

@@ -295,6 +295,22 @@ class ServiceState:
     def usable(self) -> int:
         return self.primaries + self.kept + self.backups
 
+    def has_proven_server(self, *, is_backup: bool) -> bool:
+        """Return whether a primary, or a backup, is usable and awaits no check."""
+        usable = self.backups if is_backup else self.primaries + self.kept
+        return usable > self.awaiting[is_backup]
+
+    def end_needless_waits(self) -> None:
+        """End the wait of servers that get clients for lack of others.
+
+        Otherwise the first of them to pass its check would push the rest out of the table again.
+        """
+        for is_backup in (False, True):
+            if self.awaiting[is_backup] and not self.has_proven_server(is_backup=is_backup):
+                for server in self.servers:
+                    if server.awaited and server.rs.is_backup == is_backup:
+                        server.set_awaited(())
+
     @property
     def is_up(self) -> bool:
         """Return whether the service's address should be announced: it has its quorum, or backups serve."""

@@ -1,0 +1,66 @@
+"""When a server that a reload has added gets into the table."""
+
+from keepalive_py.health.verdict import Passed
+
+A, B, C = (f"10.0.0.{number}:80" for number in (1, 2, 3))
+TCP = "TCP_CHECK {;retry 0;}"
+PAGES = "HTTP_GET {;retry 0;url {;path /a;};url {;path /b;};}"
+
+
+def config(*numbers, check=TCP):
+    servers = "".join(f"real_server 10.0.0.{number} 80 {{;{check};}};" for number in numbers)
+    settings = "protocol TCP;lb_kind NAT;lb_algo wrr;delay_loop 600"
+    return f"virtual_server 192.0.2.1 80 {{;{settings};{servers}}};".replace(";", "\n")
+
+
+async def start(mock_daemon, monkeypatch, text):
+    """Start a daemon whose checks of new servers end only by `answer`."""
+    lb = await mock_daemon(text)
+    await lb.advance(601)
+    monkeypatch.setattr(lb.balancer.probes, "check_now", lambda server: None)
+    return lb
+
+
+async def answer(lb, server, verdict):
+    for checker in lb.checks(server):
+        lb.balancer.on_check_result(checker, verdict, 0.0, 0.0)
+    await lb.wait_synced()
+
+
+async def serving(lb):
+    (servers,) = (await lb.table()).values()
+    return set(servers)
+
+
+async def test_it_waits_for_all_pages_of_its_check(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1, check=PAGES))
+    assert await lb.reload(config(1, 2, check=PAGES))
+    await answer(lb, B, Passed(partial=True))
+    assert await serving(lb) == {A}
+    await answer(lb, B, Passed())
+    assert await serving(lb) == {A, B}
+
+
+async def test_servers_that_replace_all_others_keep_their_clients(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1))
+    assert await lb.reload(config(2, 3), confirm=True)
+    assert await serving(lb) == {B, C}
+    await answer(lb, B, Passed())
+    assert await serving(lb) == {B, C}
+
+
+async def test_servers_that_have_stood_in_for_a_failed_one_keep_their_clients(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1))
+    assert await lb.reload(config(1, 2, 3))
+    assert await serving(lb) == {A}
+    lb.fail(A)
+    await lb.check_now(A)
+    assert await serving(lb) == {B, C}
+    await answer(lb, B, Passed())
+    assert await serving(lb) == {B, C}
+
+
+async def test_a_server_that_moves_to_another_definition_of_its_service_stays(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1, 2) + config(3))
+    assert await lb.reload(config(1) + config(2, 3))
+    assert await serving(lb) == {A, B, C}
