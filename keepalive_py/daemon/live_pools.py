@@ -462,6 +462,7 @@ def _as_leaving_server(destination: Destination) -> RealServer:
         forwarding=destination.forwarding,
         tunnel=destination.tunnel,
         departure=Departure.STANDING_IN if destination.weight else Departure.DRAINING,
+        is_from_table=True,
     )
 
 

@@ -86,6 +86,8 @@ def _encode_check(checker: CheckerState, offset: float, due: Due) -> Json:
         saved["successes"] = checker.successes
     if checker.requested_weight is not None:
         saved["asked"] = checker.requested_weight
+    if checker.percent is not None:
+        saved["percent"] = checker.percent
     if checker.last is not None:
         saved["last"] = _encode_verdict(checker.last)
     return saved
@@ -155,6 +157,7 @@ class _SavedCheck:
     failures: int
     successes: int
     requested_weight: int | None
+    percent: int | None
     last: Verdict | None
     due: float | None
 
@@ -288,6 +291,7 @@ class SavedState:
         checker.failures = min(saved.failures, checker.config.retry)
         checker.successes = min(saved.successes, checker.config.rise - 1)
         checker.requested_weight = saved.requested_weight if checker.up else None
+        checker.percent = saved.percent
         checker.last = saved.last
 
 
@@ -320,6 +324,7 @@ def _read_server(saved: Json, offset: float) -> _SavedServer:
 
 def _read_check(saved: Json, offset: float) -> _SavedCheck:
     requested = saved.get("asked")
+    percent = saved.get("percent")
     due = saved.get("due")
     last = saved.get("last")
     return _SavedCheck(
@@ -328,6 +333,7 @@ def _read_check(saved: Json, offset: float) -> _SavedCheck:
         _count(saved.get("failures", 0)),
         _count(saved.get("successes", 0)),
         None if requested is None else _count(requested),
+        None if percent is None else _count(percent),
         None if last is None else _read_verdict(last),
         None if due is None else _number(due) - offset,
     )

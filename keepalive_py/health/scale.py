@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 
 # These use only the ratios of the weights. `sh` gives a server as many of its 256 buckets as it has weight.
@@ -25,7 +24,7 @@ def factor_of(service: ServiceState) -> int:
         return 1
     if not vs.slow_start and not any(checker.config.KIND == "AGENT_CHECK" for checker in service.checkers()):
         return 1
-    servers = [server for server in service.servers if not _is_from_table(server)]
+    servers = [server for server in service.servers if not server.rs.is_from_table]
     if not any(0 < server.rs.weight < FINE_ENOUGH for server in servers):
         return 1
     largest = max(max(server.rs.weight, server.permitted_weight) for server in servers)
@@ -39,7 +38,7 @@ def scaled(service: ServiceState, weights: Sequence[int | None], factor: int) ->
 
 
 def _scaled(server: ServerState, weight: int, factor: int) -> int:
-    if _is_from_table(server):
+    if server.rs.is_from_table:
         return weight
     if server.override is not None:
         return weight * factor
@@ -49,8 +48,3 @@ def _scaled(server: ServerState, weight: int, factor: int) -> int:
         if checker.percent is not None and checker.requested_weight is not None:
             exact += server.rs.weight * factor * checker.percent // FULL - checker.requested_weight * factor
     return max(1, min(exact, MAX_SCALED) * server.share // FULL)
-
-
-def _is_from_table(server: ServerState) -> bool:
-    """Return whether the server was taken over from the kernel's table, where its weight was multiplied."""
-    return server.rs.departure is Departure.STANDING_IN

@@ -43,5 +43,6 @@ def inherit(checker: CheckerState, others: Sequence[CheckerState]) -> None:
             checker.failures = other.failures
             checker.successes = other.successes
             checker.requested_weight = other.requested_weight
+            checker.percent = other.percent
             # Limit the copied counters to the `retry` and `rise` of this check, which can differ.
             checker.adopt(checker.config)

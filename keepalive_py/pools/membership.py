@@ -184,7 +184,8 @@ class PoolMembership:
             port = server.endpoint.port or pool.port
             if port and can_have(pool, server.endpoint):
                 member = Member(Endpoint(server.endpoint.address, port), server.weight, server.is_backup)
-                return replace(server_of(pool, member), departure=server.departure)
+                adapted = server_of(pool, member)
+                return replace(adapted, departure=server.departure, is_from_table=server.is_from_table)
         checks = [check for check in server.checks if isinstance(check, NetworkCheckConfig)]
         plain_checks = tuple(check for check in checks if not check.IN_WORKER)
         return replace(server, checks=plain_checks, notify_up=None, notify_down=None)

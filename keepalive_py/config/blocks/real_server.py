@@ -225,6 +225,7 @@ class RealServer:
     checks_left_out: int = 0  # the number of checks whose scripts cannot run on this host
     source: str = ""  # the pool that it comes from, such as "dns NAME"; only a running daemon sets it
     departure: Departure = Departure.NONE
+    is_from_table: bool = False  # only the kernel's table knows it, so its weight may be a multiplied one
     awaits_dns: bool = False  # it comes from the saved pools, and DNS has not replied since the start
     where: Span | None = field(default=None, compare=False)
 
