@@ -24,9 +24,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final, TypeVar
 
-from keepalive_py.config.model import CheckConfig, VirtualServer
+from keepalive_py.config.model import CheckConfig, GlobalDefs, VirtualServer
 from keepalive_py.health.checker_state import CheckerState, CheckState
-from keepalive_py.health.events import Event
+from keepalive_py.health.events import Event, QuorumGained
+from keepalive_py.health.lifecycle import initial_notices
 from keepalive_py.health.membership import reapply_guards
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.quorum import has_gained, still_has
@@ -196,7 +197,8 @@ class SavedState:
     """The state that a former process has saved.
 
     Pass `restore` to `lifecycle.start`, which calls it for each virtual server. After an upgrade in place,
-    filter the events of the start with `without_repetitions`. Each saved part is used at most once.
+    filter the events of the start with `without_repetitions`. After any other start, add those of
+    `undo_omega`. Each saved part is used at most once.
 
     `servers` counts the restored real servers, and `down` those of them that are down. `due` maps checks to
     the time of their next run, on the clock of `now`.
@@ -221,6 +223,8 @@ class SavedState:
         self.due: dict[CheckerState, float] = {}
         # The services whose servers were all restored, each with its saved `quorum_up`.
         self._fully_restored: list[tuple[ServiceState, bool]] = []
+        self._restored_alpha: set[ServerState] = set()  # restored servers that would have started down
+        self._kept_quorum: set[ServiceState] = set()  # these have it only by their hysteresis
 
     def without_repetitions(self, events: Iterable[Event]) -> list[Event]:
         """Leave out the events of a start that the former process has reported already."""
@@ -228,6 +232,25 @@ class SavedState:
             id(service.vs) for service, was_up in self._fully_restored if service.quorum_up == was_up
         }
         return [event for event in events if id(event.vs) not in already_reported]
+
+    def undo_omega(self, services: Iterable[ServiceState], defs: GlobalDefs, now: float) -> list[Event]:
+        """Return the events whose scripts undo those of `omega`, and which the restored health prevents.
+
+        A server with `alpha` does not come up again, and a quorum within its hysteresis is not gained.
+        """
+        events: list[Event] = []
+        for service in services:
+            if not service.vs.omega:
+                continue
+            if not defs.rs_init_notifies:  # that reports all servers
+                servers = (each for each in service.servers if each in self._restored_alpha)
+                events += initial_notices(service, servers, now, Reason.START)
+            if service in self._kept_quorum:
+                weight = service.alive_weight
+                events.append(
+                    QuorumGained(at=now, reason=Reason.START, vs=service.vs, weight=weight, initial=True)
+                )
+        return events
 
     def restore(self, service: ServiceState, now: float) -> None:
         """Restore the state of a new virtual server."""
@@ -250,8 +273,12 @@ class SavedState:
         # but not to gain it. With more weight, `quorum_up` stays False here, so that `update_quorum` gains
         # the quorum and reports that as at any start.
         service.quorum_up = saved.quorum_up and still_has(service) and not has_gained(service)
+        if service.quorum_up:
+            self._kept_quorum.add(service)
 
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
+        if not server.alive:
+            self._restored_alpha.add(server)
         checks = _by_name(saved.checks)
         pairs = [(checker, _pop(checks, _name_of(checker))) for checker in server.checkers]
         # What is left in `checks` was saved, but is no longer configured.

@@ -3,8 +3,10 @@
 import contextlib
 
 import pytest
-from lab.chain import VIP, Chain, ask, service
+from lab.chain import CHECK, VIP, Chain, ask, service
 from lab.daemons import KeepalivePy
+
+from keepalive_py.lab.waiting import eventually
 
 DEFAULT = "--dont-release-ipvs"
 
@@ -19,3 +21,24 @@ def test_the_default_of_the_packages_runs_omega_and_keeps_the_table(tmp_path, mo
         assert chain.daemon.stop() == 0
         assert (tmp_path / "down").exists() is runs
         assert ask(chain.connect(VIP[4]))
+
+
+def test_a_restart_undoes_what_omega_has_done(tmp_path, monkeypatch):
+    """With one of three servers down, the weight keeps the quorum, but would not gain it."""
+    monkeypatch.setenv("DAEMON_ARGS", DEFAULT)
+    quorum, server = tmp_path / "quorum", tmp_path / "server"
+    scripts = (f'quorum_up "/bin/touch {quorum}"', f'quorum_down "/bin/rm {quorum}"')
+    each = f'notify_up "/bin/touch {server}"\nnotify_down "/bin/rm -f {server}"\n{CHECK}'
+    text = service(4, 80, "alpha", "omega", "quorum 2", "hysteresis 1", *scripts, method="NAT", each=each)
+    with contextlib.closing(Chain(tmp_path, "nftables", make=KeepalivePy)) as chain:
+        chain.use("nftables", DEFAULT)
+        chain.run(text)
+        eventually(quorum.exists, within=20, what=chain.daemon.tail)
+        chain.stop_server("c")
+        eventually(lambda: "Removing service" in chain.daemon.tail(), within=20, what=chain.daemon.tail)
+        assert chain.daemon.stop() == 0
+        assert (quorum.exists(), server.exists()) == (False, False)
+        chain.run(text)
+        eventually(server.exists, within=20, what=chain.daemon.tail)
+        eventually(quorum.exists, within=20, what=chain.daemon.tail)
+        assert "Gained quorum 2-1=1 <= 2" in chain.daemon.tail()

@@ -205,6 +205,8 @@ def _quorum_lost(event: QuorumLost) -> Line:
 def _reached(event: QuorumGained | QuorumLost) -> str:
     quorum = event.vs.quorum
     hysteresis = event.vs.hysteresis
+    if isinstance(event, QuorumGained) and event.weight < quorum + hysteresis:  # it was kept over a restart
+        return f"{quorum}-{hysteresis}={quorum - hysteresis} <= {event.weight}"
     return f"{quorum}+{hysteresis}={quorum + hysteresis} <= {event.weight}"
 
 
