@@ -38,7 +38,15 @@ from keepalive_py.plan.desired import slots
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
-from keepalive_py.sessions.replication.messages import OFF, PackedService, Ping, Settings, Status, Stop
+from keepalive_py.sessions.replication.messages import (
+    OFF,
+    PackedService,
+    Ping,
+    Settings,
+    Starting,
+    Status,
+    Stop,
+)
 from keepalive_py.sessions.replication.peer import create_contexts
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk, late_imports, log
@@ -46,7 +54,7 @@ from keepalive_py.system.certificates import Validity, read_validity
 from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.tasks import cancel_and_wait
-from keepalive_py.system.worker import WorkerProcess
+from keepalive_py.system.worker import HUNG_TIME, START_TIME, WorkerProcess
 
 WORKER: Final = "keepalive_py.sessions.replication.worker"
 MAX_STATUS_AGE: Final = 3.0  # s; the worker sends two a second
@@ -397,11 +405,11 @@ class SessionReplicator(Component):
         self._worker.send(Ping())
         return True
 
-    def _on_message(self, message: Status | Ping) -> None:
+    def _on_message(self, message: Status | Starting | Ping) -> None:
+        if self._worker is not None and not isinstance(message, Ping):
+            self._worker.max_silence = START_TIME if isinstance(message, Starting) else HUNG_TIME
         if isinstance(message, Status):
             self._on_status(message)
-        elif self._worker is not None:
-            self._worker.note_started()
 
     def _on_status(self, status: Status) -> None:
         self._status = status

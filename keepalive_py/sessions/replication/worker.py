@@ -32,7 +32,15 @@ from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.journal import Journal
-from keepalive_py.sessions.replication.messages import OFF, Ping, Settings, Status, Stop, join_records
+from keepalive_py.sessions.replication.messages import (
+    OFF,
+    Ping,
+    Settings,
+    Starting,
+    Status,
+    Stop,
+    join_records,
+)
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import log
@@ -100,6 +108,7 @@ async def replicate(
     """Replicate until the task is cancelled. `changed` is set when the `latest` settings have changed in a
     way that needs no restart. Raises KeepaliveError, OSError."""
     settings = latest()
+    channel.send(Starting())
     try:
         with contextlib.ExitStack() as stack:
             nft_table = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
