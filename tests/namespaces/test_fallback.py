@@ -2,20 +2,33 @@
 
 import contextlib
 import json
-from pathlib import Path
+import sys
 
 import pytest
 from lab.chain import CLIENT, VIP, Chain, ask, service
 
 from keepalive_py.lab.waiting import eventually
 
-pytestmark = pytest.mark.skipif(Path("/proc/net/ip_vs").exists(), reason="needs a kernel without IPVS")
+# The daemon, which finds no IPVS whatever the kernel has.
+PROGRAM = f"""#!{sys.executable}
+from keepalive_py import __main__, dataplane, errors
+
+def lacking(namespace, agent):
+    raise errors.FeatureMissing(dataplane.IPVS_FEATURES[-1], "the module ip_vs")
+
+dataplane.FACTORIES[dataplane.IPVS] = lacking
+__main__.run()
+"""
 WEB, OTHER = service(method="NAT"), service(4, 81, method="NAT")
 
 
 @pytest.fixture
 def chain(tmp_path):
     with contextlib.closing(Chain(tmp_path, "auto")) as built:
+        program = tmp_path / "keepalive-py"
+        program.write_text(PROGRAM)
+        program.chmod(0o755)
+        built.daemon.program = str(program)
         yield built
 
 
