@@ -28,7 +28,8 @@ url {;path /v1/live?key=SECRET;status_code 200-499;};url {;path /?key=SECRET;sta
 
 
 @pytest.mark.slow
-def test_no_resource_shows_them(tmp_path):
+@pytest.mark.parametrize("cause", ["mistake", "hold"])
+def test_no_resource_shows_them(tmp_path, cause):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     daemon = Daemon(tmp_path)
@@ -40,27 +41,33 @@ def test_no_resource_shows_them(tmp_path):
         text = text.replace("API", str(port)).replace("HOME", str(tmp_path))
         daemon.config.write_text((text + more).replace(";", "\n"))
 
-    def get(path, token=READER):
+    def get(path, token=READER, body=None):
         connection = http.client.HTTPConnection("127.0.0.1", port, timeout=30)
-        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"})
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
+        connection.request("POST" if body else "GET", path, body, headers)
         return connection.getresponse().read().decode()
 
     write(1)
-    daemon.start()
+    daemon.start("--state-directory", str(tmp_path / "state"))
     try:
         until(lambda: "script_failed" in get("/v1/status"), "a failed script")
         write(2)
         daemon.send(signal.SIGHUP)
         daemon.says("Reload complete")
-        write(3, f'notfy_down "/bin/false {SECRET}"\n')
+        if cause == "hold":
+            assert get("/v1/config/rollback", OPERATOR, '{"generation": 1}')
+            daemon.says("Reload complete", 2)
+        else:
+            write(3, f'notfy_down "/bin/false {SECRET}"\n')
         daemon.send(signal.SIGHUP)
-        until(lambda: any("Reload refused" in line for line in daemon.lines()), "the refusal")
+        until(lambda: any("configuration stays" in line for line in daemon.lines()), "the refusal")
         paths = [each.path for each in RESOURCES if each.method == "GET" and each.role is Role.READER]
         paths = [path.replace("/events", "/events?follow=false") for path in paths if "{" not in path]
         answers = {path: get(path) for path in paths}
         leaks = {path: text.split(SECRET)[:-1] for path, text in answers.items() if SECRET in text}
         assert not leaks, "\n".join(f"{path} {part[-90:]}" for path in leaks for part in leaks[path])
-        assert any("weight 2 -> 3" in line for line in json.loads(answers["/v1/config/preview"])["changes"])
+        change = "weight 1 -> 2" if cause == "hold" else "weight 2 -> 3"
+        assert any(change in line for line in json.loads(answers["/v1/config/preview"])["changes"])
         assert SECRET in get("/v1/config/preview", OPERATOR)
         assert SECRET in get("/v1/config", OPERATOR)
     finally:
