@@ -114,6 +114,19 @@ def test_a_stop_leaves_the_table_to_a_manager_that_started_later(
     assert list(table.read(topology.node)) == [f"TCP {VIP[4]}:80"]
 
 
+def test_a_stop_runs_no_script_of_omega_beside_such_a_manager(topology, daemons, tmp_path, monkeypatch):
+    keepalived, ours, _ = daemons
+    monkeypatch.setenv("DAEMON_ARGS", "--dont-release-ipvs")
+    ours.options = ("--dont-release-ipvs",)
+    lines = f'omega\nquorum_down "/bin/touch {tmp_path}/down"\nprotocol TCP'
+    ours.config.write_text(CONFIG.replace("protocol TCP", lines))
+    ours.start_and_wait()
+    keepalived.start_and_wait()
+    until_found(topology, Manager("keepalive-py", ours.pid), Manager("keepalived", keepalived.pid))
+    assert ours.stop() == 0
+    assert not (tmp_path / "down").exists()
+
+
 def only_service(port, more=""):
     return more + CONFIG.partition("vrrp_instance")[0].replace(" 80 {", f" {port} {{", 1)
 
