@@ -738,7 +738,8 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
             asyncio.create_task,
             worker.replicate(channel, lambda: node.settings, Journal(), Mock(), asyncio.Event()),
         )
-        eventually(lambda: channel.send.called, within=TIMEOUT, what="a status")
+        sent = channel.send.call_args_list
+        eventually(lambda: Status in [type(call.args[0]) for call in sent], within=TIMEOUT, what="a status")
         yield
         node.namespace.run(cancel_and_wait([task]))
 
