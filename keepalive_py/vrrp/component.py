@@ -223,7 +223,7 @@ class VrrpComponent(Component):
     def _configuration(self) -> messages.Configure:
         return messages.Configure(
             self._settings, yielding=self._yielding_instances(), values=self._trackers.values,
-            unfit=self._giving_way(),
+            unfit=frozenset(self._unfit_instances()), leaving=self._leaving_instances(),
         )  # fmt: skip
 
     def send_gratuitous(self, name: str) -> None:
@@ -232,7 +232,7 @@ class VrrpComponent(Component):
 
     @contextlib.contextmanager
     def offering(self, names: Sequence[str]) -> Iterator[None]:
-        """Let these instances act as unfit during the block: a master serves until a peer takes over."""
+        """Offer these instances during the block: a master serves until a fit peer takes over."""
         self._offering.append(names)
         self.wake()
         self._request_status()
@@ -353,7 +353,10 @@ class VrrpComponent(Component):
 
     def wake(self) -> None:
         if self._supervisor is not None:
-            self._supervisor.send(messages.YieldMastership(self._yielding_instances(), self._giving_way()))
+            unfit = frozenset(self._unfit_instances())
+            self._supervisor.send(
+                messages.YieldMastership(self._yielding_instances(), unfit, self._leaving_instances())
+            )
 
     def problems(self) -> Iterator[Problem]:
         if self._supervisor is not None:
@@ -406,8 +409,8 @@ class VrrpComponent(Component):
                 yielding[name] = reason
         return yielding
 
-    def _giving_way(self) -> frozenset[str]:
-        return frozenset(self._unfit_instances()).union(*self._offering)
+    def _leaving_instances(self) -> frozenset[str]:
+        return frozenset(name for names in self._offering for name in names)
 
     def _unfit_instances(self) -> dict[str, str]:
         """Return the instances that a fit node should take over, each with the reason.
@@ -512,7 +515,8 @@ class VrrpComponent(Component):
             values=self._trackers.values,
             predecessor=predecessor,
             alarm=alarm,
-            unfit=self._giving_way(),
+            unfit=frozenset(self._unfit_instances()),
+            leaving=self._leaving_instances(),
         )
         yield self._scripts
         yield messages.RequestStatus()

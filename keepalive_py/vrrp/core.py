@@ -57,7 +57,7 @@ class VrrpCore:
                 self.speaker.on_values(message.values)
         elif isinstance(message, messages.YieldMastership):
             with log.attempt(STATES):
-                self.speaker.yield_mastership(message.reasons, message.unfit)
+                self.speaker.yield_mastership(message.reasons, message.unfit, message.leaving)
         elif isinstance(message, messages.SendGratuitous):
             # A port is a virtual router at run time. The speaker has one for each instance.
             port = self.speaker.ports.get(message.instance)

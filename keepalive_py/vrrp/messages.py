@@ -68,8 +68,8 @@ class Configure:
 
     - `masters`: instances that were masters in the previous process and continue.
     - `state_directory`: "" if nothing is saved.
-    - `yielding`, `unfit`: see YieldMastership. They have to be known at the start, because a router with
-      priority 255 is master at once.
+    - `yielding`, `unfit`, `leaving`: see YieldMastership. They have to be known at the start, because a
+      router with priority 255 is master at once.
     - `inherited`: masters that were taken over from keepalived.
     - `values`: all known results of tracked objects.
     - `predecessor`: the descriptor of the socket to the previous VRRP process, in an upgrade.
@@ -85,6 +85,7 @@ class Configure:
     predecessor: int | None = None
     alarm: int | None = None
     unfit: frozenset[str] = frozenset()
+    leaving: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,14 +108,16 @@ class YieldMastership:
     """The complete list of the instances that should hand their addresses over to another node.
 
     - `reasons`: the instances that must not be master, each with the reason.
-    - `unfit`: the instances for whose addresses this node cannot forward, or that are about to be drained.
-      They hand over only to a node that can serve.
+    - `unfit`: the instances for whose addresses this node cannot forward. They hand over only to a node that
+      can, or that outranks this one.
+    - `leaving`: the instances that are about to be drained. They hand over only to a node that can forward.
 
     All other instances take part in elections as usual.
     """
 
     reasons: Mapping[str, str]
     unfit: frozenset[str] = frozenset()
+    leaving: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)

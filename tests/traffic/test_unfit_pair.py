@@ -7,6 +7,8 @@ import time
 import pytest
 from lab.chain import POOLS, VIP, ask, service
 
+from keepalive_py.client.api import RequestRejected
+from keepalive_py.client.blocking import Client
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.host import Host
 from keepalive_py.lab.waiting import eventually
@@ -115,3 +117,17 @@ def test_fullnat_needs_forwarding_only_on_its_interfaces(chain):
         chain.run(service())
         assert ask(chain.connect(VIP[4]))[1] in POOLS
         assert chain.problems() == {}
+
+
+def test_a_partner_that_cannot_forward_is_no_successor_whatever_its_priority(pair):
+    pair.b.sysctl("net.ipv4.ip_forward", 1)
+    pair.a.sysctl("net.ipv4.ip_forward", 1)
+    pair.start()
+    pair.a.sysctl("net.ipv4.ip_forward", 0)
+    pair.wait_master(pair.b)
+    client = Client(str(pair.daemons[pair.b].control))
+    log = pair.daemons[pair.b].lines()
+    with pytest.raises(RequestRejected, match="no other node has taken over"):
+        client.post("/v1/overrides", action="drain", node=True)
+    assert [line for line in pair.daemons[pair.b].lines()[len(log) :] if "Entering" in line] == []
+    assert pair.masters() == [pair.b]

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from keepalive_py.net import Address, parse_address
-from keepalive_py.vrrp.protocol.states import NEVER, Reason
+from keepalive_py.vrrp.protocol.states import LEAVING_PRIORITY, NEVER, Reason
 
 if TYPE_CHECKING:
     from keepalive_py.vrrp.protocol.router import VirtualRouter
@@ -117,7 +117,7 @@ class BackupRole:
             self.follow(priority, source, interval, now)
         elif router.is_unfit:
             self.follow(priority, source, interval, now)
-            self._outranks_master = True
+            self._outranks_master = priority < LEAVING_PRIORITY
         else:
             router.host.log(router, f"received lower priority ({priority}) advert from {source} - discarding")
 

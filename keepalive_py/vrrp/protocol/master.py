@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from keepalive_py.net import Address
 from keepalive_py.vrrp.protocol.rival import Rival
-from keepalive_py.vrrp.protocol.states import NEVER, Reason, RouterState
+from keepalive_py.vrrp.protocol.states import LEAVING_PRIORITY, NEVER, Reason, RouterState
 
 if TYPE_CHECKING:
     from keepalive_py.vrrp.protocol.router import VirtualRouter
@@ -48,6 +48,11 @@ class MasterRole:
         self._is_offering = False
         self._claimed_at = -NEVER  # when we last scheduled an answer to a claim
         self._claim_delay = FIRST_CLAIM_DELAY
+
+    @property
+    def _priority(self) -> int:
+        """The priority in our adverts."""
+        return max(self.router.priority, LEAVING_PRIORITY) if self.router.is_leaving else self.router.priority
 
     def begin(self, now: float) -> None:
         router = self.router
@@ -96,7 +101,7 @@ class MasterRole:
     def send_advert(self, now: float) -> None:
         router = self.router
         settings = self.router.settings
-        router.host.send_advert(router, router.priority)
+        router.host.send_advert(router, self._priority)
         self._is_offering = False
         router.deadline = now + settings.advert_interval
         self.missed_at = now + max(settings.down_timer_adverts, 2) * settings.advert_interval
@@ -144,7 +149,7 @@ class MasterRole:
             return
         if source == router.source and priority == router.priority:
             router.host.log(router, f"another host sends adverts with our address {source} and our priority")
-        elif priority < router.priority or (priority == router.priority and self._has_higher_address(source)):
+        elif priority < self._priority or (priority == self._priority and self._has_higher_address(source)):
             self._on_lower_priority(priority, source, now)
         else:
             self._on_higher_priority(priority, source, interval, now)

@@ -64,6 +64,9 @@ class VirtualRouter:
     So fit routers come before unfit ones, priorities decide within each kind, and one router is always
     master. A master that stops also sends priority 0. An unfit backup cannot tell that from an offer, so it
     waits for up to three intervals to see whether the master advertises again.
+
+    `is_leaving` means that the router is about to be drained. It acts as an unfit one, but advertises
+    LEAVING_PRIORITY, which no unfit backup preempts. So only a fit one takes over.
     """
 
     def __init__(self, settings: RouterSettings, host: Host) -> None:
@@ -75,6 +78,7 @@ class VirtualRouter:
         self.source: Address | None = settings.source
         self.faults: dict[str, str] = {}
         self.is_unfit = False
+        self.is_leaving = False
         self.group: SyncMember | None = None
         self.deadline = NEVER
         self.as_backup = BackupRole(self)
@@ -147,11 +151,15 @@ class VirtualRouter:
             self.deadline += self.as_backup.master_down_time - before
         self.host.on_priority(self)
 
-    def set_unfit(self, is_unfit: bool, now: float) -> None:
-        """Set `is_unfit`. After a change a master acts at once: it makes an offer, or advertises again."""
-        if is_unfit != self.is_unfit and self.state is RouterState.MASTER:
+    def set_unfit(self, is_unfit: bool, now: float, *, is_leaving: bool = False) -> None:
+        """Set both flags. After a change a master acts at once: it makes an offer, or advertises again."""
+        before = self.is_unfit, self.is_leaving
+        self.is_unfit = is_unfit or is_leaving
+        self.is_leaving = is_leaving
+        if (self.is_unfit, self.is_leaving) != before and self.state is RouterState.MASTER:
+            if is_leaving:  # the backups must know LEAVING_PRIORITY before the first offer
+                self.as_master.send_advert(now)
             self.deadline = now
-        self.is_unfit = is_unfit
 
     def configure(self, settings: RouterSettings, now: float) -> None:
         """Use new settings without a change of state. A master sends an advert at once."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 NEVER: Final = math.inf  # the time of something that is not scheduled
+LEAVING_PRIORITY: Final = 254  # of the adverts of a master that is about to be drained
 
 
 class RouterState(enum.IntEnum):

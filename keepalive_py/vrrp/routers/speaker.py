@@ -64,6 +64,7 @@ class Speaker:
     - `yielding`: the instances that must not be master, with the reason, which becomes a fault.
     - `unfit`: the instances for whose addresses this node cannot forward. They are master only while no fit
       node takes over.
+    - `leaving`: the instances that are about to be drained.
     """
 
     def __init__(
@@ -84,6 +85,7 @@ class Speaker:
         self.links = LinkStates(interfaces, self.on_interface_event)
         self.yielding: Mapping[str, str] = {}
         self.unfit: Collection[str] = ()
+        self.leaving: Collection[str] = ()
         self.starts_at = 0.0  # no router leaves INIT before this time of the event loop
         self._has_stale_values = False  # the main process is silent, so `values` may be outdated
         self._timer: asyncio.TimerHandle | None = None  # for the next evaluation of all routers
@@ -112,6 +114,7 @@ class Speaker:
             self.starts_at = saved["starts_at"] if saved else now + self._startup_delay()
         self.yielding = message.yielding
         self.unfit = message.unfit
+        self.leaving = message.leaving
         self.values = dict(message.values)
         self._rebuild_ports(instances, old_names)
         self._continue_previous_process(saved, message.masters, now)
@@ -305,7 +308,8 @@ class Speaker:
                 port.listens_since = min(port.listens_since, now)  # replaces only NEVER, which is infinity
             else:
                 port.listens_since = NEVER
-            port.router.set_unfit(self._is_unfit(port), now)
+            is_leaving = port.router.settings.name in self.leaving
+            port.router.set_unfit(self._is_unfit(port), now, is_leaving=is_leaving)
         for port, effect in effects:
             port.router.follow_faults(now)  # enters or leaves FAULT
             priority = LOWEST_PRIORITY if self._tracks_stale_values(port) else effect.priority
@@ -383,10 +387,13 @@ class Speaker:
 
     # ------------------------------------------------------------ hand-over and stop
 
-    def yield_mastership(self, reasons: Mapping[str, str], unfit: Collection[str] = ()) -> None:
-        """Hand the addresses of these instances over to other nodes, those of `unfit` only to a fit one."""
+    def yield_mastership(
+        self, reasons: Mapping[str, str], unfit: Collection[str] = (), leaving: Collection[str] = ()
+    ) -> None:
+        """Hand the addresses of these instances over to other nodes; see `messages.YieldMastership`."""
         self.yielding = reasons
         self.unfit = unfit
+        self.leaving = leaving
         self.evaluate(self.ports.values())
 
     def export(self) -> dict[str, Any]:

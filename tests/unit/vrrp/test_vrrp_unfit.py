@@ -131,3 +131,16 @@ def test_the_master_is_the_best_of_the_fit_or_else_the_best_of_all(seed):
         assert lan.run(30 + random.random()) == [best]
         changes = lan.changes
         assert (lan.run(20), lan.changes) == ([best], changes)
+
+
+@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("intervals", [(1.0,), (1.0, 2.0)])
+@pytest.mark.parametrize("priorities", [(100, 150), (150, 100), (1, 254), (100, 255), (255, 1)])
+def test_a_master_that_is_to_be_drained_hands_over_only_to_a_fit_partner(version, intervals, priorities):
+    lan = settled(priorities, {1}, intervals, version=version)
+    changes = lan.changes
+    for router in lan.nodes[0]:
+        router.set_unfit(False, lan.now, is_leaving=True)
+    assert (lan.run(30.1), lan.changes) == ([0], changes)
+    lan.set_unfit(1, False)
+    assert lan.run(8) == [1]
