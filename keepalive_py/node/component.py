@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, cast
 
 from keepalive_py.component import Component
@@ -36,6 +37,7 @@ class Node(Component):
         self.fitness = Fitness()
         self.holders: list[AddressHolder] = []
         self.on_change: Callable[[], None] = lambda: None
+        self._leaving: list[set[Address]] = []  # the addresses of each `leaving` block
 
     async def prepare(self, config: Config) -> None:
         # Drains are also read from the announcer's own state directory, and saved there if the daemon has
@@ -63,6 +65,28 @@ class Node(Component):
     def addresses(self) -> list[HeldAddress]:
         """Return the virtual addresses, once for each holder."""
         return [vip for holder in self.holders for vip in holder.addresses()]
+
+    def staying_addresses(self) -> list[HeldAddress]:
+        """Return those on which other nodes can count: they are neither drained nor about to be."""
+        now = time.time()
+        leaving = {address for addresses in self._leaving for address in addresses}
+        return [
+            vip
+            for vip in self.addresses()
+            if vip.address not in leaving and self.drains.of(vip.address, now) is None
+        ]
+
+    @contextlib.contextmanager
+    def leaving(self, vips: Iterable[HeldAddress]) -> Iterator[None]:
+        """Mark these addresses as about to be drained. The node still serves them."""
+        addresses = {vip.address for vip in vips}
+        self._leaving.append(addresses)
+        self.on_change()
+        try:
+            yield
+        finally:
+            self._leaving.remove(addresses)
+            self.on_change()
 
     def states(self) -> dict[Address, AddressState]:
         """Return the state of each address. If holders differ, the state with most traffic counts."""

@@ -195,3 +195,24 @@ async def test_an_upgrade_that_has_waited_is_checked_again(nodes, monkeypatch):
     assert "no such file" in await asyncio.wait_for(refusal, 30)
     assert list(second.membership.problems()) == []
     await until(lambda: first.membership.status()["maintenance"] is None)
+
+
+@pytest.mark.parametrize("other", ["--vip=192.0.2.10", "--node"])
+async def test_of_two_nodes_that_drain_an_address_at_once_one_keeps_it(nodes, other):
+    config = SERVERS + "bgp_announcer {\n    prefix 192.0.2.0/24\n    announce_after 0\n    drain_time 0\n}\n"
+    first, second = [await nodes.start(name, config) for name in ("lvs1", "lvs2")]
+
+    def all_announce():
+        views = [node.membership.status()["nodes"].values() for node in (first, second)]
+        return [row.get("addresses") for view in views for row in view] == [["192.0.2.10"]] * 4
+
+    await until(all_announce)
+    statuses = await asyncio.gather(
+        first.ctl("drain", "--vip", "192.0.2.10"), second.ctl("drain", other, "--lock-timeout=0")
+    )
+    assert 1 in statuses
+    assert await first.ctl("undrain", "--vip", "192.0.2.10") == 0
+    assert await second.ctl("undrain", other) == 0
+    await until(all_announce)  # a refusal leaves nothing behind
+    assert await first.ctl("drain", "--vip", "192.0.2.10") == 0
+    assert await second.ctl("drain", other, "--lock-timeout=0") == 1
