@@ -152,7 +152,7 @@ class Override:
         if self.makes_exception:
             return {**self.as_json()}
         has_port = "]:" in self.server or self.server.count(":") == 1
-        is_undated = not self.strictness and (self.service or has_port)
+        is_undated = self.action is Action.WEIGHT and (self.service or has_port)
         return {**self.as_json(), "created_at": 0 if is_undated else self.created_at, SET_AT: self.created_at}
 
     def action_text(self) -> str:

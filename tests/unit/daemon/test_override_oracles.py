@@ -15,6 +15,7 @@ from lab.cluster_nodes import Node
 from releases import LAST_RELEASE
 from releases.installation import ROOT, source_of
 
+from keepalive_py.health.override import Action, Override
 from keepalive_py.testing import Options, run_daemon
 
 pytestmark = pytest.mark.slow
@@ -85,3 +86,15 @@ async def test_an_exception_survives_the_upgrade_and_none_arises_in_a_downgrade(
         assert weights(ROOT, "down") == [0, 0]
 
     await asyncio.to_thread(run_all)
+
+
+def test_a_narrower_weight_0_is_no_exception_to_a_drain_for_the_last_release():
+    """Unlike a drain, that weight would let persistent clients go on making connections."""
+    drain = Override(action=Action.DRAIN, server="10.0.0.1", created_at=1.0)
+    weight = Override(action=Action.WEIGHT, server="10.0.0.1:80", created_at=2.0)
+    script = (
+        "from keepalive_py.health.override import from_json\n"
+        f"print(from_json({weight.as_stored()}).is_exception_to(from_json({drain.as_stored()})))"
+    )
+    environment = os.environ | {"PYTHONPATH": str(source_of(LAST_RELEASE))}
+    assert subprocess.check_output([sys.executable, "-P", "-c", script], env=environment) == b"False\n"
