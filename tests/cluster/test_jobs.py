@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lab.jobs.history import play
 from lab.jobs.site import KINDS, SERVERS, VIPS, Site
-from releases import LAST_RELEASE
+from releases import BEFORE_UPGRADES_IN_PLACE, LAST_RELEASE
 from releases.installation import Installation
 
 from keepalive_py.lab.daemons import KeepalivePy
@@ -59,13 +59,36 @@ def test_released_scripts_work_on_each_node_of_a_mixed_cluster(tmp_path):
         equal(lambda: site.observe("blog"), (1, set(SERVERS[1:])), within=30, what="no exception")
 
 
+def our_command(daemon, line):
+    """Run this release's keepalive-ctl under sudo, and return its exit status."""
+    ctl = [Path(KeepalivePy.program).with_name("keepalive-ctl"), "--control", daemon.control]
+    return subprocess.run(
+        [*ctl, *line.split()], env={"SUDO_USER": "anna"}, check=False, timeout=90
+    ).returncode
+
+
 def test_the_commands_work_with_a_daemon_of_the_last_release(tmp_path):
     programs = Installation(tmp_path / "venv", LAST_RELEASE).bin
     with contextlib.closing(Site(tmp_path, "pair", (programs, None))) as site:
-        daemon = site.daemons[0]
-        ctl = [Path(KeepalivePy.program).with_name("keepalive-ctl"), "--control", daemon.control]
-        for line in (f"drain {A} --wait 30s", f"undrain {A}", "drain --node --wait 30s", "undrain --node"):
-            subprocess.run([*ctl, *line.split()], env={"SUDO_USER": "anna"}, check=True, timeout=90)
+        for target in (A, "--node"):
+            lines = (f"drain {target} --wait 30s", f"undrain {target} --reason other", f"undrain {target}")
+            assert [our_command(site.daemons[0], line) for line in lines] == [0, 5, 0], target
+
+
+@pytest.mark.parametrize("kind", ["pair", "cluster"])
+def test_the_steps_of_an_upgrade_by_restart_work_with_the_running_daemon(kind, tmp_path):
+    programs = Installation(tmp_path / "venv", BEFORE_UPGRADES_IN_PLACE).bin
+    with contextlib.closing(Site(tmp_path, kind, (programs, programs))) as site:
+        first, second = site.daemons
+        drain = "drain --node --reason upgrade --wait 30s --lock-timeout 0"
+        for line in ("reload", "cluster may-stop", drain):
+            assert our_command(first, line) == 0, line
+        site.wait_served(dict.fromkeys(VIPS, 1))
+        assert our_command(second, drain) == 1
+        assert kind == "pair" or our_command(second, "cluster may-stop") == 1
+        site.wait_served(dict.fromkeys(VIPS, 1))
+        assert our_command(first, "undrain --node --reason upgrade") == 0
+        site.wait_served(site.masters)
 
 
 def test_the_known_peers_and_a_kept_list_of_0_9_survive_an_upgrade_and_the_way_back(tmp_path):
