@@ -104,6 +104,8 @@ def _changes_what_ran(edit: Edit, loss: Diagnostic) -> bool:
 def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
     if line.key[:1] not in edit.old and line.parent is not None:
         return is_about_access(loss)  # nothing of it ran, but a new service must not begin without its list
+    if _is_lost_include(edit, line):
+        return True
     if loss.drops_block and line.form is not Form.BLOCK and line.parent is not None:
         line = line.parent
     if line.form is Form.ENTRY or (line.form is Form.BLOCK and line.keyword is not None):
@@ -112,14 +114,32 @@ def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
         is_dropped = loss.drops_block or line.form is Form.ENTRY
         # Of several blocks with one key, the faulty one may be the new one.
         return is_dropped and len(edit.old.by_key.get(line.key, ())) >= len(edit.new.by_key[line.key])
+    # A missing line break turns the next keyword into a further word. A definition or a sequence that is not
+    # expanded can stand for any line.
+    is_unexpanded = line.words[0].startswith(("$", "~"))
+    if any(is_unexpanded or old.name in line.words[1:] for old in edit.gone_beside(line)):
+        return True
     if line.form is Form.BLOCK:
         return _is_misspelt_block(edit, line) or _shifts_running_lines(edit, line)
-    # A missing line break turns the next keyword into a further word.
-    if any(old.name in line.words[1:] for old in edit.gone_beside(line)):
-        return True
     if line.keyword is None:
         return any(map(_is_missed, _meant_by(edit, line, loss)))
     return line.key[:-1] in edit.old and _gets_another_value(edit, line)
+
+
+def _is_lost_include(edit: Edit, line: Line) -> bool:
+    """Tell whether the line looks like an `include`, and a file that its file has included is not read."""
+    if not any(word.startswith("include") or nearest(word.lower(), ["include"]) for word in line.words):
+        return False
+    read = {each.span.file for each in edit.new}
+    unread = (old.span for old in edit.gone if old.span.file not in read)
+    return any(line.span.file in _files_leading_to(span.origin.included_from) for span in unread)
+
+
+def _files_leading_to(span: Span | None) -> Iterator[str]:
+    """Yield the file of a position, and the files that include it."""
+    while span is not None:
+        yield span.file
+        span = span.origin.included_from
 
 
 def _replaces_own(edit: Edit, line: Line) -> bool:
@@ -262,7 +282,5 @@ def _attaching_files(outline: Outline, vs: VirtualServer, name: str) -> Iterator
         if block.name != "virtual_server" or block.text != head:
             continue
         for line in block.children:
-            span = line.span if line.keyword in ATTACHMENTS and name in line.words[1:] else None
-            while span is not None:
-                yield span.file
-                span = span.origin.included_from
+            if line.keyword in ATTACHMENTS and name in line.words[1:]:
+                yield from _files_leading_to(line.span)

@@ -100,6 +100,8 @@ DAMAGED = {
     "a misspelt address of an instance": main("192.0.2.10", "192.0.2.1O"),
     "a lost line break": shop("TCP\n waddr", "TCP waddr"),
     "a misspelt new block before running lines": shop("weight 3", "weight 3\n TCP_CHEK {\n }"),
+    "a misspelt include": main("include conf.d", "inclde conf.d"),
+    "an include that is glued to its pattern": main("include conf.d", "includeconf.d"),
     "a second name for a running service": {"conf.d/new.conf": BLOG.replace("name blog", "name wiki")},
     "a second instance with a running id": {"conf.d/new.conf": INSTANCE.replace("pair", "copy")},
     "local addresses that include a server": {"conf.d/new.conf": LOCAL.replace("50-57", "2-57")},
@@ -123,6 +125,12 @@ NOT_DAMAGED = {
     "an extension of a removed server": {
         "keepalive_py.conf": "virtual_server 192.0.2.11 80 {\nreal_server 10.0.0.9 80 {\n}\n}\n"
     },
+    "a misspelt new include beside an edit": {
+        **main("include lists.conf", "include lists.conf\ninclde more.conf"),
+        **shop("weight 3", "weight 4"),
+    },
+    "a deleted file beside a typo": {"conf.d/blog.conf": None, **TYPO},
+    "an undefined word beside an edit": shop("weight 3", "weight 4\n $MORE"),
     "a blank include": {"conf.d/blog.conf": "\n"},
     "a blank main file": {"main.conf": "\n\n"},
     "a deleted main file": {"main.conf": None},
@@ -154,6 +162,29 @@ def test_a_refused_text(edited, name):
     arguments = edited({**DAMAGED, **NOT_DAMAGED}[name])
     assert validate_reload(*arguments).refusal
     assert is_damaged(*arguments) == (name in DAMAGED)
+
+
+SERVER = " real_server 10.0.0.3 80 {\n }\n"
+
+
+@pytest.mark.parametrize(
+    ("lines", "word", "typo"),
+    [
+        ("include ../acl\n", "include", "inlcude"),
+        ("alpha\ninclude ../acl\n", "alpha\n", "alpha "),
+        ("$SERVER\n", "\n$SERVER\n", "\n$SERVRE\n"),
+        ("$SERVER\n", "$SERVER=", "SERVER="),
+        ("~SEQ(N, 4, 5) $SERVER\n", "~SEQ", "~SQE"),
+        ("@^other real_server 10.0.0.4 80 {\n}\n", "@^other", "^other"),
+    ],
+)
+def test_a_typo_in_a_line_that_makes_other_lines(edited, tmp_path, lines, word, typo):
+    number = "${N}" if "SEQ" in lines else "4"
+    text = f"$SERVER=real_server 10.0.0.{number} 80 {{ \\\n}}\n" + BLOG.replace(SERVER, SERVER + lines)
+    options, _, running = edited({"conf.d/blog.conf": text, "acl": "waddr_group_name office\n"})
+    assert not running.losses
+    (tmp_path / "conf.d/blog.conf").write_text(text.replace(word, typo))
+    assert is_damaged(options, running, load(options))
 
 
 @pytest.mark.parametrize("name", ["a misspelt check", "a cut file", "an emptied allow list"])
