@@ -18,7 +18,7 @@ from keepalive_py.config.blocks.virtual_server import ServiceHead
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Span
 from keepalive_py.config.language.spelling import LOOSE, nearest
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.config.outline import Form, Line, Outline
+from keepalive_py.config.outline import Form, Key, Line, Outline
 from keepalive_py.config.schema.declarations import UNSET, keywords_of
 from keepalive_py.config.tools.diff import service_title
 
@@ -111,9 +111,7 @@ def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
     if line.form is Form.ENTRY or (line.form is Form.BLOCK and line.keyword is not None):
         if not line.is_valid or (line.form is Form.BLOCK and not loss.drops_block):
             return _replaces_own(edit, line)
-        is_dropped = loss.drops_block or line.form is Form.ENTRY
-        # Of several blocks with one key, the faulty one may be the new one.
-        return is_dropped and len(edit.old.by_key.get(line.key, ())) >= len(edit.new.by_key[line.key])
+        return (loss.drops_block or line.form is Form.ENTRY) and _has_run(edit, line)
     # A missing line break turns the next keyword into a further word. A definition or a sequence that is not
     # expanded can stand for any line.
     is_unexpanded = line.words[0].startswith(("$", "~"))
@@ -124,6 +122,16 @@ def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
     if line.keyword is None:
         return any(map(_is_missed, _meant_by(edit, line, loss)))
     return line.key[:-1] in edit.old and _gets_another_value(edit, line)
+
+
+def _has_run(edit: Edit, line: Line) -> bool:
+    """Tell whether a block or entry that is left out has run. Of several with one key, it may be new."""
+    old, new = edit.old.by_key.get(line.key, ()), edit.new.by_key[line.key]
+    return len(old) >= len(new) or (bool(old) and _content(old[0]) == _content(line) != _content(new[0]))
+
+
+def _content(block: Line) -> list[tuple[Key, str]]:
+    return [(line.key, line.text) for line in block.walk()]
 
 
 def _is_lost_include(edit: Edit, line: Line) -> bool:

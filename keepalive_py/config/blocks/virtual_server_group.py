@@ -16,7 +16,7 @@ from ipaddress import IPv4Address
 from typing import Any, Final
 
 from keepalive_py.config.blocks.real_server import read_port
-from keepalive_py.config.language.diagnostics import Span
+from keepalive_py.config.language.diagnostics import Grade, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, MissingValue, used_as
 from keepalive_py.config.schema.value_types import UINT32, Integer, Lines, Report, Word, literal_address
@@ -227,6 +227,8 @@ def _build_group(head: str, members: list[Any], report: Report) -> VirtualServer
         report(
             "mixed-group",
             f"virtual_server_group {head} mixes families and a fwmark without one: it is removed",
+            drops_block=True,
+            grade=Grade.MISREAD,
         )
         return None
     return VirtualServerGroup(head, tuple(members), members[0].where)

@@ -231,6 +231,7 @@ class ParserDiagnostics:
             loses=loses,
             may_recur=not opens_block(line, keyword),
             drops_block=opens_block(line, keyword),
+            grade=Grade.MISREAD if opens_block(line, keyword) else Grade.USELESS,
         )
 
     # Unknown words, and the secrets that they may be

@@ -187,6 +187,38 @@ def test_a_typo_in_a_line_that_makes_other_lines(edited, tmp_path, lines, word, 
     assert is_damaged(options, running, load(options))
 
 
+HMAC = "auth_hmac {\n key 1 hex:" + "ab" * 32 + "\n active_key 1\n}\n"
+GROUP = "virtual_server_group web {\n 192.0.2.30 80\n fwmark 3\n}\n" + NEW.replace(
+    "192.0.2.12 80", "group web"
+)
+SECOND = INSTANCE.replace("pair", "second").replace("id 1", "id 2")
+
+
+@pytest.mark.parametrize(
+    ("text", "word", "typo"),
+    [
+        (SECOND.replace(" authentication", HMAC + " authentication"), "active_key 1", "active_key 2"),
+        (SHOP.replace("10 80", "12 80").replace("path /", 'path /\n regex "(up)"'), "(up)", "(up"),
+        (NEW.replace("TCP", "TCP\n sorry_server 10.0.0.9 80"), "10.0.0.9", "::9"),
+        (GROUP, "fwmark 3", "fwmark 3\n 2001:db8::1 80"),
+    ],
+    ids=["the active key", "a pattern", "the sorry server", "a group"],
+)
+def test_a_line_that_puts_what_ran_out_of_work(edited, tmp_path, text, word, typo):
+    options, before, running = edited({"conf.d/new.conf": text})
+    assert not running.losses
+    (tmp_path / "conf.d/new.conf").write_text(text.replace(word, typo))
+    assert is_damaged(options, running, load(options))
+    assert validate_reload(options, before, load(options)).verdict == "doubtful"
+
+
+@pytest.mark.parametrize("is_first", [True, False])
+def test_a_copied_block_is_damage_if_it_displaces_the_running_one(edited, is_first):
+    copy = INSTANCE.replace("id 1", "id 2")
+    verdict = validate_reload(*edited({"main.conf": copy + MAIN if is_first else MAIN + copy})).verdict
+    assert verdict == ("damaged" if is_first else "doubtful")
+
+
 @pytest.mark.parametrize("name", ["a misspelt check", "a cut file", "an emptied allow list"])
 def test_damage_that_runs_already_is_none(edited, name):
     options, _, files = edited(DAMAGED[name])

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Final
 
-from keepalive_py.config.language.diagnostics import ExitClass
+from keepalive_py.config.language.diagnostics import ExitClass, Grade
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, finish_block, keyword
 from keepalive_py.config.schema.value_types import Choice, Integer, Text, words_of
@@ -194,7 +194,7 @@ def _check_hmac(draft: Draft) -> None:
             "strict-hmac", "auth_hmac has the mode enforce with strict_mode", field="strict_mode", loses=False
         )
     if not hmac.can_sign:
-        block.report("no-active-key", hmac.missing_key, field="active_key")
+        block.report("no-active-key", hmac.missing_key, field="active_key", grade=Grade.UNFIT)
     values["hmac"] = hmac if hmac.applies else None
 
 
