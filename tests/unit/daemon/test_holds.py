@@ -59,6 +59,29 @@ def test_an_edit_that_only_reorders_servers_is_held():
     assert not holds.on(written(servers((1, 2))))
 
 
+def pages(*codes):
+    urls = "".join(f"url {{\npath /{page}\n{code}\n}}\n" for page, code in enumerate(codes))
+    return servers((1,), f"HTTP_GET {{\n{urls}}}\n")
+
+
+@pytest.mark.parametrize(
+    ("good", "bad"),
+    [
+        (servers((1, 2)), servers((2, 1))),
+        (pages("status_code 204", "status_code 204"), pages("status_code 204", "")),
+        (pages("status_code 204", "status_code 301"), pages("status_code 301", "status_code 204")),
+    ],
+    ids=["the order", "one of two equal lines", "swapped values"],
+)
+def test_an_edit_that_keeps_the_set_of_lines_is_held_beside_other_edits(good, bad):
+    holds = holding(written(bad), written(good))
+    other_service = "}\nvirtual_server 192.0.2.11 80 {\n"
+
+    assert holds.on(written(bad + other_service))
+    assert holds.on(written(bad.replace("weight 1", "weight 7")))
+    assert not holds.on(written(good + other_service))
+
+
 def test_a_removed_server_stays_held_while_others_come():
     holds = holding(written(servers((1,))), written(servers((1, 2))))
 
