@@ -3,14 +3,14 @@
 A start skips a lesser mistake and runs the rest, as keepalived does. It does not run damaged files. The same
 typo can be either: `wieght 3` is damage in place of a running `weight 3`, and is not as a further line.
 
-`harmful_losses` judges the diagnostics, each by its `Grade`. `lost_lists` judges the access lists, which can
-also get lost without a diagnostic.
+`harmful_losses` judges the diagnostics, each by its `Grade`. `closed_services` and `lost_lists` judge the
+access lists, which can also get lost without a diagnostic.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from functools import cached_property
+from functools import cache, cached_property, partial
 from typing import Final
 
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessKeywords, AccessList
@@ -22,7 +22,7 @@ from keepalive_py.config.outline import Form, Key, Line, Outline
 from keepalive_py.config.schema.declarations import UNSET, keywords_of
 from keepalive_py.config.tools.diff import service_title
 
-__all__ = ["KEPT", "Edit", "harmful_losses", "is_about_access", "lost_lists"]
+__all__ = ["KEPT", "Edit", "closed_services", "harmful_losses", "is_about_access", "lost_lists"]
 
 # The end of the name of an allow list that release 0.10.0 has kept for a service whose files had lost it.
 KEPT: Final = " (kept)"
@@ -56,6 +56,25 @@ class Edit:
         valid = (line for line in self.old if line.is_valid)
         lines = (line for line in valid if line.key[:-1] in self.new or line.key[:-1] == ("global_defs",))
         return [line for line in lines if (line.key, line.text) not in written]
+
+    @cached_property
+    def staying_services(self) -> list[tuple[list[VirtualServer], list[VirtualServer]]]:
+        """The old and the new blocks of each service that both have. Empty if there is no access list."""
+        services = (*self.running.virtual_servers, *self.files.virtual_servers)
+        if not any(vs.allow_list or vs.deny_list for vs in services):
+            return []
+        old, new = _by_identity(self.running), _by_identity(self.files)
+        return [(old[identity], blocks) for identity, blocks in new.items() if identity in old]
+
+    @cached_property
+    def attaching_files(self) -> dict[tuple[str, str], list[str]]:
+        """The old files that attach a list, and those that include them, by the service's head and list."""
+        files: dict[tuple[str, str], list[str]] = {}
+        for block in self.old.top:
+            for line in block.children if block.name == "virtual_server" else ():
+                for name in line.words[1:] if line.keyword in ATTACHMENTS else ():
+                    files.setdefault((block.text, name), []).extend(_files_leading_to(line.span))
+        return files
 
     def gone_beside(self, line: Line) -> list[Line]:
         """Return the old lines of the same block that are absent now."""
@@ -227,30 +246,30 @@ def _gets_another_value(edit: Edit, line: Line) -> bool:
 # Access lists
 
 
-def lost_lists(edit: Edit, vanished: Callable[[Iterable[str]], str]) -> Iterator[tuple[Span | None, str]]:
-    """Yield the services that stay, and whose access list would be empty, broken, or lost with its file.
+def closed_services(edit: Edit) -> Iterator[tuple[Span | None, str]]:
+    """Yield the services that stay, and whose access list would be empty, undefined or broken."""
+    old_faults, new_faults = _ListFaults(edit.running), _ListFaults(edit.files)
+    for before, blocks in edit.staying_services:
+        if (fault := new_faults.of(blocks)) and not old_faults.of(before):
+            vs = blocks[0]
+            yield vs.allow_list_where or vs.where, f"{service_title(vs)} would admit nobody: {fault}"
+
+
+def lost_lists(edit: Edit, vanished: Callable[[Iterable[str]], str]) -> Iterator[str]:
+    """Describe the services that stay, and would lose an access list with its file.
 
     `vanished` describes the first of some files that is missing or blank by accident, or returns "".
     """
-    old, new = edit.running, edit.files
-    if not any(vs.allow_list or vs.deny_list for vs in (*old.virtual_servers, *new.virtual_servers)):
-        return
-    running = _by_identity(old)
-    for identity, blocks in _by_identity(new).items():
-        if identity not in running:
-            continue
-        vs = blocks[0]
-        fault = _fault_of_lists(blocks, new)
-        if fault and not _fault_of_lists(running[identity], old):
-            yield vs.allow_list_where or vs.where, f"{service_title(vs)} would lose its access list: {fault}"
-        for name in sorted(_list_names(running[identity]) - _list_names(blocks)):
+    for before, blocks in edit.staying_services:
+        for name in sorted(_list_names(before) - _list_names(blocks)):
             if name.endswith(KEPT):
                 cause = "" if any(each.allow_list for each in blocks) else "the files lack its allow list"
             else:
-                cause = vanished(_attaching_files(edit.old, vs, name))
+                cause = vanished(edit.attaching_files.get((ServiceHead().write(blocks[0].head), name), ()))
             if cause:
-                effect = "admit the clients that it denies" if name in old.deny_lists else "admit all clients"
-                yield None, f"{cause}, so {service_title(vs)} would {effect}"
+                is_denying = name in edit.running.deny_lists
+                effect = "admit the clients that it denies" if is_denying else "admit all clients"
+                yield f"{cause}, so {service_title(blocks[0])} would {effect}"
 
 
 def _by_identity(config: Config) -> dict[object, list[VirtualServer]]:
@@ -265,30 +284,26 @@ def _list_names(blocks: list[VirtualServer]) -> set[str]:
     return {name for vs in blocks for name in (*(vs.allow_list or ()), *(vs.deny_list or ()))}
 
 
-def _fault_of_lists(blocks: list[VirtualServer], config: Config) -> str:
-    allowing = [name for vs in blocks for name in vs.allow_list or ()]
-    denying = [name for vs in blocks for name in vs.deny_list or ()]
-    fault = _first_broken(allowing, config.allow_lists) or _first_broken(denying, config.deny_lists)
-    if not fault and allowing and not any(config.allow_lists[name].entries for name in allowing):
-        return f"{allowing[0]} is empty"
-    return fault
+class _ListFaults:
+    """What is wrong with the lists of a configuration. Thousands of services may share a long list."""
+
+    def __init__(self, config: Config) -> None:
+        self._allow_lists = config.allow_lists
+        self._of_allow_list = cache(partial(_fault_of_list, config.allow_lists))
+        self._of_deny_list = cache(partial(_fault_of_list, config.deny_lists))
+
+    def of(self, blocks: list[VirtualServer]) -> str:
+        allowing = [name for vs in blocks for name in vs.allow_list or ()]
+        denying = [name for vs in blocks for name in vs.deny_list or ()]
+        faults = (*map(self._of_allow_list, allowing), *map(self._of_deny_list, denying))
+        fault = next(filter(None, faults), "")
+        if not fault and allowing and not any(self._allow_lists[name].entries for name in allowing):
+            return f"{allowing[0]} is empty"
+        return fault
 
 
-def _first_broken(names: list[str], lists: Mapping[str, AccessList]) -> str:
-    for name in names:
-        if name not in lists:
-            return f"{name} is not defined"
-        if any(isinstance(entry, str) for entry in lists[name].entries):  # a line that could not be read
-            return f"{name} cannot be read whole"
-    return ""
-
-
-def _attaching_files(outline: Outline, vs: VirtualServer, name: str) -> Iterator[str]:
-    """Yield the files whose lines attach a list to a service, and the files that include those."""
-    head = ServiceHead().write(vs.head)
-    for block in outline.top:
-        if block.name != "virtual_server" or block.text != head:
-            continue
-        for line in block.children:
-            if line.keyword in ATTACHMENTS and name in line.words[1:]:
-                yield from _files_leading_to(line.span)
+def _fault_of_list(lists: Mapping[str, AccessList], name: str) -> str:
+    if name not in lists:
+        return f"{name} is not defined"
+    has_unread_line = any(isinstance(entry, str) for entry in lists[name].entries)
+    return f"{name} cannot be read whole" if has_unread_line else ""

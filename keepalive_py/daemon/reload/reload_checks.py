@@ -25,7 +25,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Final
 
-from keepalive_py.config.damage import Edit, harmful_losses, is_about_access, lost_lists
+from keepalive_py.config.damage import Edit, closed_services, harmful_losses, is_about_access, lost_lists
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.language.source import SourceProblem, matching_paths
@@ -242,11 +242,12 @@ class _Mistakes:
         read = partial(outline_of, config_id=options.config_id)
         edit = Edit(old_config, config, partial(read, running.capture), partial(read, new.capture))
         harmful = [*harmful_losses(edit, losses), *_of_unread_text(losses, running.capture, new.capture)]
-        absences = changes_by_absence(old_config, config, new.capture.texts)
-        lists = [located(*each) for each in lost_lists(edit, partial(_vanished, new.capture))]
-        damage = [*map(_with_hint, harmful), *(located(*each) for each in absences), *lists]
+        closed = list(closed_services(edit))
+        changes = [*changes_by_absence(old_config, config, new.capture.texts), *closed]
+        lists = list(lost_lists(edit, partial(_vanished, new.capture)))
+        damage = [*map(_with_hint, harmful), *(located(*each) for each in changes), *lists]
         doubts = [located(*each) for each in turned_to_multicast(old_config, config)]
-        self.lacks_access_list = bool(lists) or any(map(is_about_access, losses))
+        self.lacks_access_list = bool(lists) or (not closed and any(map(is_about_access, losses)))
 
         has_lost_match = bool(old_config.extended_services - config.extended_services)
         for block in lost_extensions(old_config, config):

@@ -241,6 +241,13 @@ def test_an_include_that_is_not_read_is_damaged_only_if_it_has_a_text(edited, tm
     assert is_damaged(options, running, load(options)) == expected
 
 
+@pytest.mark.parametrize("name", ["an emptied allow list", "an allow list that cannot be read"])
+def test_a_refusal_does_not_say_that_a_closed_service_would_open(edited, name):
+    verdict = validate_reload(*edited(DAMAGED[name]))
+    assert "192.0.2.10 80 TCP would admit nobody" in verdict.refusal
+    assert "without its access list" not in verdict.remedy
+
+
 def test_local_addresses_must_not_include_a_gateway(edited, tmp_path, monkeypatch):
     routes = tmp_path / "route"
     monkeypatch.setattr("keepalive_py.daemon.reload.host_addresses.thread_net", lambda: tmp_path)
