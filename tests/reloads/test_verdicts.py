@@ -8,6 +8,8 @@ import time
 from pathlib import Path
 
 import pytest
+from releases import LAST_RELEASE
+from releases.installation import source_of
 
 TESTS = Path(__file__).resolve().parents[1]
 
@@ -22,7 +24,8 @@ def test_typos_are_reported_and_deliberate_edits_are_applied():
     assert "edit: applied" in done.stdout
 
 
-def test_the_playbook_deploys_a_file_and_stops_at_a_bad_one(tmp_path):
+@pytest.mark.parametrize("release", [None, LAST_RELEASE])
+def test_the_playbook_deploys_a_file_or_a_correction_and_stops_at_a_bad_one(tmp_path, release):
     config, control = tmp_path / "keepalived.conf", tmp_path / "control"
     environment = {
         **os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "LC_ALL": "C.UTF-8",
@@ -38,12 +41,13 @@ def test_the_playbook_deploys_a_file_and_stops_at_a_bad_one(tmp_path):
     def play(**values):
         values |= {"config_file": str(config), "ansible_python_interpreter": "/usr/bin/python3"}
         values["trial_seconds"] = 0.5
-        playbook = TESTS.parent / "examples/ansible/deploy.yml"
+        playbook = (source_of(release) if release else TESTS.parent) / "examples/ansible/deploy.yml"
         return run("ansible-playbook", "-i", "localhost,", "-c", "local", "-e", json.dumps(values), playbook)
 
     config.write_text("# nothing yet\n")
     options = (
         f"-n -G --dataplane memory -f {config} --control {control} -p {tmp_path}/pid -c {tmp_path}/checks"
+        f" --state-directory {tmp_path}/state"
     )
     with subprocess.Popen(["keepalive-py", *options.split()], env=environment) as daemon:
         try:
@@ -60,5 +64,12 @@ def test_the_playbook_deploys_a_file_and_stops_at_a_bad_one(tmp_path):
             assert "127.0.0.11" in config.read_text()
             assert "127.0.0.11" in run("keepalive-ctl", "servers").stdout
             assert run("keepalive-ctl", "config", "status").returncode == 0
+
+            assert run("keepalive-ctl", "config", "rollback", "1").returncode == 0
+            repeated = play(web_servers=["127.0.0.11"])
+            assert (repeated.returncode, "held by a rollback" in repeated.stdout) == (2, True)
+            correction = play(web_servers=["127.0.0.13"])
+            assert correction.returncode == 0, correction.stdout + correction.stderr
+            assert "127.0.0.13" in run("keepalive-ctl", "servers").stdout
         finally:
             daemon.terminate()

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 import yaml
+from releases import LAST_RELEASE
+from releases.installation import source_of
 
 from keepalive_py.cli.ctl import main
 from keepalive_py.config.keywords.service_flags import SCHEDULERS
@@ -142,8 +144,10 @@ def git(tmp_path):
 
 
 @pytest.mark.slow
-async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_daemon, git):
+@pytest.mark.parametrize("release", [None, LAST_RELEASE])
+async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_daemon, git, release):
     origin, clone, control, commit, run = git
+    deploy = source_of(release) / DEPLOY.relative_to(ROOT) if release else DEPLOY
 
     def shop(line):
         return {"shop.conf": SERVICE % line}
@@ -165,20 +169,20 @@ async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_da
     options = Options(control=control, state_directory=str(clone.with_name("state")))
     lb = await live_daemon(clone / "keepalived.conf", options=options)
     commit(shop("weight 9") | blog("weight 2"))
-    assert await status_of(DEPLOY, clone) == 0
+    assert await status_of(deploy, clone) == 0
     assert await status_of("keepalive-ctl", "config", "rollback", "1") == 0
 
     commit(blog("weight 3"))  # leaves the shop as it was rolled back
-    done = await asyncio.to_thread(run, DEPLOY, clone)
+    done = await asyncio.to_thread(run, deploy, clone)
     assert (done.returncode, "weight 1 -> 9" in done.stderr) == (1, True), done
     await expect(1, 1)
 
     commit(shop("wieght 1"))
-    assert await status_of(DEPLOY, clone) == 1
+    assert await status_of(deploy, clone) == 1
     await expect(1, 1)
 
     commit(shop("weight 1") | blog("weight 2"))
-    assert await status_of(DEPLOY, clone) == 0
+    assert await status_of(deploy, clone) == 0
     await expect(1, 2)
 
 
