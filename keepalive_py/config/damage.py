@@ -130,11 +130,8 @@ def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
     if line.form is Form.ENTRY or (line.form is Form.BLOCK and line.keyword is not None):
         if not line.is_valid or (line.form is Form.BLOCK and not loss.drops_block):
             return _replaces_own(edit, line)
-        return (loss.drops_block or line.form is Form.ENTRY) and _has_run(edit, line)
-    # A missing line break turns the next keyword into a further word. A definition or a sequence that is not
-    # expanded can stand for any line.
-    is_unexpanded = line.words[0].startswith(("$", "~"))
-    if any(is_unexpanded or old.name in line.words[1:] for old in edit.gone_beside(line)):
+        return _has_run(edit, line) or (line.form is Form.ENTRY and _replaces_own(edit, line))
+    if any(_has_swallowed(line, old) for old in edit.gone_beside(line)):
         return True
     if line.form is Form.BLOCK:
         return _is_misspelt_block(edit, line) or _shifts_running_lines(edit, line)
@@ -143,9 +140,17 @@ def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
     return line.key[:-1] in edit.old and _gets_another_value(edit, line)
 
 
+def _has_swallowed(line: Line, old: Line) -> bool:
+    """Tell whether a faulty line stands for an old one, although their first words are not alike."""
+    is_unexpanded = line.words[0].startswith(("$", "~"))  # a definition or sequence can stand for any line
+    lacks_line_break = old.name in line.words[1:]
+    lacks_keyword = line.words == old.words[1:]
+    return is_unexpanded or lacks_line_break or lacks_keyword
+
+
 def _has_run(edit: Edit, line: Line) -> bool:
     """Tell whether a block or entry that is left out has run. Of several with one key, it may be new."""
-    old, new = edit.old.by_key.get(line.key, ()), edit.new.by_key[line.key]
+    old, new = edit.old.by_key.get(line.key, []), edit.new.by_key[line.key]
     return len(old) >= len(new) or (bool(old) and _content(old[0]) == _content(line) != _content(new[0]))
 
 

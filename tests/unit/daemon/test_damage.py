@@ -100,6 +100,8 @@ DAMAGED = {
     "a misspelt address of an instance": main("192.0.2.10", "192.0.2.1O"),
     "a lost line break": shop("TCP\n waddr", "TCP waddr"),
     "a misspelt new block before running lines": shop("weight 3", "weight 3\n TCP_CHEK {\n }"),
+    "a value that has lost its keyword": shop("weight 3", "3"),
+    "a block that has lost its keyword": shop("virtual_server ", ""),
     "a misspelt include": main("include conf.d", "inclde conf.d"),
     "an include that is glued to its pattern": main("include conf.d", "includeconf.d"),
     "a second name for a running service": {"conf.d/new.conf": BLOG.replace("name blog", "name wiki")},
@@ -200,9 +202,10 @@ SECOND = INSTANCE.replace("pair", "second").replace("id 1", "id 2")
         (SECOND.replace(" authentication", HMAC + " authentication"), "active_key 1", "active_key 2"),
         (SHOP.replace("10 80", "12 80").replace("path /", 'path /\n regex "(up)"'), "(up)", "(up"),
         (NEW.replace("TCP", "TCP\n sorry_server 10.0.0.9 80"), "10.0.0.9", "::9"),
+        (LOCAL, "57 lo", "57 = lo"),
         (GROUP, "fwmark 3", "fwmark 3\n 2001:db8::1 80"),
     ],
-    ids=["the active key", "a pattern", "the sorry server", "a group"],
+    ids=["the active key", "a pattern", "the sorry server", "an entry", "a group"],
 )
 def test_a_line_that_puts_what_ran_out_of_work(edited, tmp_path, text, word, typo):
     options, before, running = edited({"conf.d/new.conf": text})
