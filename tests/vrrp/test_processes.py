@@ -169,6 +169,7 @@ def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
 def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
     shutil.copytree(source_of(LAST_RELEASE) / "keepalive_py", release / "keepalive_py")
+    (release / "keepalive_py/_version.py").write_text('__version__ = "0.10.0"')  # as an installation does
     installed.symlink_to(release)
     node = pair.a
     node.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
