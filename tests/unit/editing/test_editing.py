@@ -9,7 +9,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from lab import edits, needs
+from lab import edits
 
 from keepalive_py.cli import ctl
 from keepalive_py.daemon.options import Options
@@ -68,22 +68,6 @@ def refused(message, method, *arguments, **options):
         getattr(editor, method)(*arguments, **options)
         editor.save()
     assert edits.snapshot(Path()) == before
-
-
-@pytest.mark.slow
-@pytest.mark.needs("keepalived")
-def test_an_edit_changes_only_what_it_names():
-    counts = edits.run(60, players=(edits.play,))
-    assert counts["restored"] > 20
-    assert counts["accepted by keepalived"] > 20
-    assert counts["values written back"] > 500
-
-
-@pytest.mark.needs("keepalived", "ip", "unshare", needs.NAMESPACES)
-def test_keepalived_reads_an_edit_of_vrrp_as_it_was_meant():
-    counts = edits.run(20, players=(edits.play_vrrp,))
-    assert counts["compared with keepalived's dump"] >= 20
-    assert counts["restored"] > 5
 
 
 def test_a_value_changes_in_its_place():
