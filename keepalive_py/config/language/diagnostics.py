@@ -187,11 +187,16 @@ class Diagnostics:
     empty_includes: int = 0
     # The source lines that may hold a secret, by file and line number. No output shows them.
     secret_lines: set[tuple[str, int]] = field(default_factory=set)
+    _recorded: list[Diagnostic] | None = None
     _counts: dict[FileAndCode, int] = field(default_factory=dict)
     _overflows: dict[FileAndCode, _Overflow] = field(default_factory=dict)
 
     def add(self, diagnostic: Diagnostic) -> None:
         self.count += 1
+        if self._recorded is not None and diagnostic.is_loss:
+            self.discard_recording()
+        elif self._recorded is not None:
+            self._recorded.append(diagnostic)
         if diagnostic.severity is not Severity.NOTE:
             self.last = diagnostic
         key = (diagnostic.subject.file if diagnostic.subject else "", diagnostic.code)
@@ -206,6 +211,17 @@ class Diagnostics:
     def extend(self, diagnostics: Iterable[Diagnostic]) -> None:
         for diagnostic in diagnostics:
             self.add(diagnostic)
+
+    def begin_recording(self) -> None:
+        """Record the diagnostics of one block, so that a cache can repeat them. A loss discards them."""
+        self._recorded = []
+
+    def discard_recording(self) -> None:
+        self._recorded = None
+
+    def end_recording(self) -> tuple[Diagnostic, ...] | None:
+        recorded, self._recorded = self._recorded, None
+        return None if recorded is None else tuple(map(self._mark_if_secret, recorded))
 
     def __iter__(self) -> Iterator[Diagnostic]:
         yield from map(self._mark_if_secret, self.listed)

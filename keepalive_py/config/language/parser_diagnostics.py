@@ -150,6 +150,7 @@ class ParserDiagnostics:
         """Add a note, once for each summary."""
         if summary not in self._reported_notes:
             self._reported_notes.add(summary)
+            self.diagnostics.discard_recording()  # another block may be the first next time
             note = Diagnostic(Severity.NOTE, code, summary, line.span, notes=notes, keyword=keyword)
             self.diagnostics.add(note)
 

@@ -35,6 +35,10 @@ LINES = (
     "include part.conf",
     "unknown 1",
     "notify_up /bin/true",
+    "HTTP_GET {\n url {\n path /\n }\n nb_get_retry 2\n }",
+    "@lb1 weight 4",
+    "@^lb1 HTTP_GET {\n@^lb1 url {\n@^lb1 path /${_INSTANCE}\n@^lb1 }\n@^lb1 }",
+    "HTTP_GET {\n url {\n path /${_INSTANCE}\n }\n }",
     "weight 3 # a comment with } and {",
     "$LOCAL=4",
     "FILE_CHECK {\n track_file there\n }",
@@ -59,10 +63,10 @@ SIDE = (
 )
 
 
-def read(text: str, side: str, part: str, known: KnownBlocks | None) -> Loaded:
+def read(text: str, side: str, part: str, known: KnownBlocks | None, node: str = "lb1") -> Loaded:
     files = {"main.conf": text, "keepalive_py.conf": side, "part.conf": part}
     source = Documents({name: content.encode() for name, content in files.items()})
-    return load("main.conf", source, ReadOptions(), REGISTRY, known=known)
+    return load("main.conf", source, ReadOptions(config_id=node), REGISTRY, known=known)
 
 
 def edited(pieces: list[str], dice: random.Random) -> list[str]:
@@ -99,7 +103,8 @@ def test_the_model_after_random_edits_is_that_of_a_new_reading(seed: int) -> Non
         broken = dice.choice(BROKEN) if dice.random() < 0.1 else ""
         text = "".join([*pieces[:at], broken, *pieces[at:]])
         side, part = dice.choice(SIDE), dice.choice(["weight 7", "weight 8"])
-        loaded, fresh = read(text, side, part, known), read(text, side, part, None)
+        node = dice.choice(["lb1", "lb2"])
+        loaded, fresh = read(text, side, part, known, node), read(text, side, part, None, node)
         assert loaded.config == fresh.config
         problems = [(each.code, each.summary, each.subject) for each in fresh.diagnostics if each.exit_class]
         assert [(x.code, x.summary, x.subject) for x in loaded.diagnostics if x.exit_class] == problems
@@ -119,6 +124,18 @@ def test_an_unchanged_virtual_server_is_the_same_object() -> None:
     assert after.config is not None
     pairs = zip(before.config.virtual_servers, after.config.virtual_servers, strict=True)
     assert [old is new for old, new in pairs] == [True, False, True]
+
+
+@pytest.mark.parametrize("line", ["notify_up /bin/true", LINES[6]], ids=["script", "old keyword"])
+@pytest.mark.parametrize("side", SIDE[:2], ids=["alone", "extended"])
+def test_a_service_with_messages_is_reused_until_it_moves(line: str, side: str) -> None:
+    text = SERVICE.format(number=1, algorithm="rr", weight=1, line=line)
+    first = read(text, side, "", KnownBlocks())
+    again = read(text, side, "", first.known)
+    moved = read("\n" + text, side, "", again.known)
+    assert again.config.virtual_servers[0] is first.config.virtual_servers[0]
+    assert again.diagnostics == first.diagnostics != ()
+    assert moved.diagnostics == read("\n" + text, side, "", None).diagnostics != first.diagnostics
 
 
 SIDE_LINES = (
