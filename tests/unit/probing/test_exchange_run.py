@@ -75,12 +75,31 @@ async def test_http(real, steps, reason):
     assert reason is Reason.TIMEOUT or requests == [requests[0]] * 2
 
 
-async def test_a_known_reply_needs_no_generator(real, monkeypatch):
+async def test_a_good_reply_needs_no_generator(real, monkeypatch):
     async with await web_server([HEAD + b"up"], []) as server:
         check = HttpGet(target=target_of(server.sockets[0].getsockname()), urls=URLS)
         first = await real.ask(check)
         monkeypatch.delattr(Job, "create_probe")
         assert await real.ask(check) == first
+
+
+@pytest.mark.parametrize(("linger", "reason"), [(0, None), (1, Reason.RESET)], ids=["close", "reset"])
+async def test_the_end_of_a_reply_without_a_length_has_already_arrived(real, linger, reason):
+    class Server(asyncio.Protocol):
+        def connection_made(self, transport):
+            self.transport = transport
+
+        def data_received(self, data):
+            sock = self.transport.get_extra_info("socket")
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", linger, 0))
+            self.transport.write(b"HTTP/1.0 200 OK\r\n\r\nup")
+            if not linger:
+                self.transport.write_eof()
+            self.transport.abort()
+
+    async with await asyncio.get_running_loop().create_server(Server, "127.0.0.1", 0) as server:
+        check = HttpGet(target=target_of(server.sockets[0].getsockname()), urls=URLS)
+        assert await reason_of_both(real, check) is reason
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])

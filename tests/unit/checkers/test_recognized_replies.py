@@ -1,4 +1,4 @@
-"""A response gets the same verdict whatever has passed before it."""
+"""The engine's fast path passes a response only if the generator would."""
 
 import hashlib
 import random
@@ -6,8 +6,6 @@ import random
 import pytest
 
 from keepalive_py.checkers.operations import Calculate, Receive
-from keepalive_py.checkers.web import good_replies, http
-from keepalive_py.checkers.web.good_replies import GoodReplies
 from keepalive_py.checkers.web.http import HttpGet, Url, http_get, sequence
 from keepalive_py.net import Endpoint, parse_address
 
@@ -59,23 +57,20 @@ def outcome(check, memory, pieces):
 
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(3))
-def test_verdicts_equal_those_without_a_memory(seed, monkeypatch):
-    dice, known, recognized = random.Random(seed), GoodReplies(), 0
+def test_a_recognized_reply_has_the_verdict_of_the_generator(seed):
+    dice, recognized = random.Random(seed), 0
     urls = [Url(path=f"/{number}", **each) for number, each in enumerate(CRITERIA)]
     checks = [HttpGet(target=TARGET, urls=each) for each in (*zip(urls), tuple(dice.sample(urls, 3)))]
     runs = [(check, sequence(check), sequence(check)) for check in checks]
     for _ in range(4000):
         (check, memory, twin), pieces = dice.choice(runs), generate(dice)
-        monkeypatch.setattr(http, "GOOD_REPLIES", GoodReplies())
-        expected = outcome(check, twin, pieces)
-        monkeypatch.setattr(http, "GOOD_REPLIES", known)
-        recognized += known.has(memory.request.criteria, pieces[0])
-        assert outcome(check, memory, pieces) == expected, pieces
+        expected, operations = outcome(check, twin, pieces)
+        is_closed = not pieces[1] and dice.random() < 0.5
+        verdict = memory.recognize(pieces[0], lambda answer=is_closed: answer)
+        if verdict is None:
+            assert outcome(check, memory, pieces) == (expected, operations), pieces
+        else:
+            recognized += 1
+            assert verdict == expected, pieces
+            assert len(operations) <= 2 + is_closed, pieces
     assert recognized > 200
-
-
-def test_the_memory_is_bounded():
-    known, reply = GoodReplies(), b"HTTP/1.1 200 OK\r\nContent-Length: 60000\r\n\r\n" + bytes(60000)
-    for criteria in range(200):
-        known.add(criteria, reply, with_body=True)
-    assert 0 < sum(known.has(each, reply) for each in range(200)) <= good_replies.MAX_BYTES // 60000 + 1
