@@ -20,7 +20,7 @@ from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import node_of
 from keepalive_py.editing.findings import Finding, finding_of
-from keepalive_py.editing.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
+from keepalive_py.editing.nodes import OTHER_NODES, Reading, merged, node_reader, pair_nodes, select_nodes
 from keepalive_py.editing.reading import with_checkout
 from keepalive_py.editing.reports import Change, changes_between, errors_of, warnings_of
 from keepalive_py.errors import ConfigError
@@ -34,7 +34,7 @@ from keepalive_py.library.vrrp_blocks import (
     describe_instances,
     describe_scripts,
 )
-from keepalive_py.plan.selection import is_service
+from keepalive_py.plan.selection import ServiceIndex
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import SUFFIXES, find_template
 from keepalive_py.system.log import diagnostic_line
@@ -112,7 +112,7 @@ class Configuration:
         locate = self._loaded.shown.place  # maps a position in a rendered text back to its template
         named = (loaded.named_ids for loaded in self._loaded.nodes.values())
         vars(self).update(  # the class is frozen
-            _names=_only_names(config),
+            _index=ServiceIndex(_only_names(config)),
             virtual_servers=tuple(describe_service(vs, locate) for vs in config.virtual_servers),
             vrrp_instances=describe_instances(config, locate),
             sync_groups=describe_groups(config, locate),
@@ -125,9 +125,8 @@ class Configuration:
 
     def virtual_server(self, service: str) -> VirtualServer:
         """Return the virtual server that `service` selects. Raises LookupError unless exactly one matches."""
-        config: Config = vars(self)["_names"]
-        pairs = zip(config.virtual_servers, self.virtual_servers, strict=True)
-        matches = [view for vs, view in pairs if is_service(vs, service, config)]
+        index: ServiceIndex = vars(self)["_index"]
+        matches = [self.virtual_servers[position] for position in index.find(service)]
         if not matches:
             raise LookupError(f"there is no virtual server `{service}`")
         if len(matches) > 1:
@@ -193,7 +192,7 @@ def load(
     pass one of `Configuration.config_ids` as `config_id`.
     """
     options = options_for(path, values, extra_file, config_id, installed_includes)
-    return configuration_of(options, read_node, strict=strict)
+    return configuration_of(options, node_reader(), strict=strict)
 
 
 def configuration_of(options: Options, read: Callable[[Options], Reading], *, strict: bool) -> Configuration:

@@ -124,6 +124,28 @@ def _is_member(vs: VirtualServer, wanted: ParsedName, config: Config, marks: Fwm
     return any(addresses is not None and wanted.address in addresses for addresses in ranges)
 
 
+class ServiceIndex:
+    """`is_service` for many lookups in one configuration."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        # The positions of the virtual servers, by name and by address. Groups and marks have None.
+        self._positions: dict[str | Address | None, list[int]] = {}
+        for position, vs in enumerate(config.virtual_servers):
+            self._positions.setdefault(vs.endpoint and vs.endpoint.address, []).append(position)
+            if vs.name:
+                self._positions.setdefault(vs.name, []).append(position)
+
+    def find(self, text: str) -> list[int]:
+        """Return the positions of the virtual servers that `text` selects."""
+        wanted = parse_name(text)
+        candidates: set[int] = set()
+        for key in (wanted.name, wanted.address, None):
+            candidates.update(self._positions.get(key, ()))
+        services = self._config.virtual_servers
+        return [each for each in sorted(candidates) if is_service(services[each], text, self._config)]
+
+
 def is_server(vs: VirtualServer, endpoint: Endpoint, text: str) -> bool:
     wanted = parse_name(text)
     if not is_endpoint(endpoint, wanted):

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import get_args
 
 import pytest
+from work import Calls
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli import ctl
@@ -156,3 +157,17 @@ def test_every_kind_of_block_can_be_copied():
 
 def test_the_type_of_a_kind_has_every_check():
     assert get_args(CheckKind) == tuple(REGISTRY)
+
+
+def test_a_lookup_costs_the_same_among_many_services(tmp_path):
+    calls = []
+    for count in (2, 200):
+        service = "virtual_server 192.0.2.{0} 80 {{\n name s{0}\n protocol TCP\n lb_kind NAT\n lb_algo rr\n"
+        service += " real_server 10.0.0.1 80 {{\n }}\n}}\n"
+        (tmp_path / "many.conf").write_text("".join(map(service.format, range(1, count + 1))))
+        config = load(tmp_path / "many.conf")
+        assert config.virtual_server("s2") is config.virtual_server("192.0.2.2:80")
+        with Calls() as work:
+            config.virtual_server("192.0.2.2:80")
+        calls.append(work.count)
+    assert calls[0] == calls[1]

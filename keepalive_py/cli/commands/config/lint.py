@@ -31,7 +31,7 @@ from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, text_of
 from keepalive_py.dataplane import choose, in_use
-from keepalive_py.editing.nodes import read_node, select_nodes
+from keepalive_py.editing.nodes import read_nodes
 from keepalive_py.editing.reports import errors_of, notes_of, warnings_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Family
@@ -51,7 +51,7 @@ def lint(args: argparse.Namespace) -> int:
     """Return 1 if there are warnings, 2 if the configuration is invalid."""
     # One reading for each node that `@NAME` lines select. `written` is the parser's result, before this host
     # has examined scripts and keys.
-    readings = select_nodes(options_of(args, args.file), read_node)
+    readings = read_nodes(options_of(args, args.file))
     errors = errors_of({name: reading.written for name, reading in readings.items()})
     warnings = warnings_of(readings)
     if args.format in FORMATS:
