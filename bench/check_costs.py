@@ -1,12 +1,12 @@
 """The CPU time of each kind of check, for keepalived, keepalive-py, HAProxy and the floor in C.
 
-    bench/check_costs.py [--alone] [--engines] [--windows 7] [--runs 1] [KIND...]
+    bench/check_costs.py [--rate 150] [--alone] [--engines] [--windows 7] [--runs 1] [KIND...]
 
-Each program makes 1,000 checks a second, or 100 with TLS or scripts, in a site of its own (see sites.py).
-They share one processor, so that a busy machine slows down all alike. With `--alone` they run one after the
-other, and each pays for waking the processor. A figure is the median of windows of 2 s, and with `--runs` the
-median of so many starts of all programs. KEEPALIVED in the environment names another keepalived. Exit status
-1: a ratio is above its limit.
+Each program makes `rate` checks a second, but at most 150 with TLS or scripts, in a site of its own (see
+sites.py). They share one processor, so that a busy machine slows down all alike. With `--alone` they run one
+after the other, and each pays for waking the processor. A figure is the median of windows of 2 s, and with
+`--runs` the median of so many starts of all programs. KEEPALIVED in the environment names another keepalived.
+Exit status 1: a ratio is above its limit.
 
 `--engines` compares keepalive-py with itself under `--probe-engine epoll`, to show what io_uring saves.
 """
@@ -23,10 +23,11 @@ from statistics import median
 from typing import NamedTuple
 
 from isolated import isolate
-from sites import KINDS, Site, wait_until, workshop
+from sites import KINDS, MIX, POOL_SIZE, Site, wait_until, workshop
 
 PROGRAMS = ("keepalived", "keepalive-py", "HAProxy", "floor")
 INTERVAL = 2.0  # seconds
+RATE = 150  # checks a second, as with 750 servers that are checked every 5 s
 LIMITS = {  # times keepalived
     "tcp": 0.85,
     "http": 0.95,
@@ -48,16 +49,19 @@ class Cost(NamedTuple):
         return median(a / b for a, b in zip(self.windows, other.windows, strict=True))
 
 
-def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[str, Cost]:
-    count = round(INTERVAL * (100 if kind.startswith(("tls", "script")) else 1000))
+def measure(programs: list[str], kind: str, windows: int, tools: Path, rate: int) -> dict[str, Cost]:
+    if kind.startswith(("tls", "script", "mixed")):
+        rate = min(rate, RATE)
+    count = POOL_SIZE * len(MIX) if kind == "mixed" else round(INTERVAL * rate)
+    interval = count / rate
     with ExitStack() as stack:
         sites = [Site(program, tools, stack) for program in programs]
         for site in sites:
-            site.start(kind, count, INTERVAL)
+            site.start(kind, count, interval)
         wait_until(lambda: min(site.checks() for site in sites) > 2 * count, "second round")
         marks = [[(site.cpu(), site.checks()) for site in sites]]
         for _ in range(windows):
-            time.sleep(INTERVAL)
+            time.sleep(interval)
             marks.append([(site.cpu(), site.checks()) for site in sites])
         costs = {}
         for site, own in zip(sites, zip(*marks, strict=True), strict=True):
@@ -69,12 +73,12 @@ def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[s
 
 
 def measure_runs(
-    programs: list[str], kind: str, windows: int, tools: Path, *, alone: bool, runs: int
+    programs: list[str], kind: str, windows: int, tools: Path, *, alone: bool, runs: int, rate: int
 ) -> list[dict[str, Cost]]:
     results: list[dict[str, Cost]] = [{} for _ in range(runs)]
     for costs in results:
         for group in [[program] for program in programs] if alone else [programs]:
-            costs.update(measure(group, kind, windows, tools))
+            costs.update(measure(group, kind, windows, tools, rate))
     return results
 
 
@@ -82,7 +86,7 @@ def ratio(results: list[dict[str, Cost]], program: str, other: str) -> float:
     return median(costs[program].times(costs[other]) for costs in results)
 
 
-def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bool:
+def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1, rate: int = RATE) -> bool:
     """Print a table, and return whether a limit is exceeded."""
     exceeded = False
     print(f"| {'alone' if alone else 'together'} | {' | '.join(PROGRAMS)} | ours / HAProxy | MB |")
@@ -90,7 +94,9 @@ def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bo
     with workshop() as tools:
         for kind in kinds:
             programs = [each for each in PROGRAMS if each != "HAProxy" or KINDS[kind].backend is not None]
-            results = measure_runs(programs, kind, windows, tools, alone=alone, runs=runs)
+            if kind in ("mixed", "json", "http-close"):
+                programs.remove("floor")
+            results = measure_runs(programs, kind, windows, tools, alone=alone, runs=runs, rate=rate)
             theirs = [median(costs["keepalived"].windows) for costs in results]
             ratios = {program: ratio(results, program, "keepalived") for program in programs}
             cells = [f"{ratios[program]:.2f}" if program in ratios else "–" for program in PROGRAMS[1:]]
@@ -102,7 +108,9 @@ def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bo
             if not alone and to_haproxy > HAPROXY_LIMITS.get(kind, float("inf")):
                 exceeded = True
                 cells[-1] += f" (limit {HAPROXY_LIMITS[kind]:g})"
-            memory = " / ".join(f"{results[-1][program].memory:.0f}" for program in programs[:-1])
+            memory = " / ".join(
+                f"{results[-1][program].memory:.0f}" for program in programs if program != "floor"
+            )
             print(
                 f"| {KINDS[kind].title} | {median(theirs):,.0f} µs | {' | '.join(cells)} | {memory} |",
                 flush=True,
@@ -110,12 +118,12 @@ def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bo
     return exceeded
 
 
-def compare_engines(kinds: list[str], windows: int, *, alone: bool, runs: int) -> None:
+def compare_engines(kinds: list[str], windows: int, *, alone: bool, runs: int, rate: int) -> None:
     programs = ["epoll", "keepalive-py"]
     print("| check | epoll | io_uring | saved |\n|---|--:|--:|--:|")
     with workshop() as tools:
         for kind in kinds:
-            results = measure_runs(programs, kind, windows, tools, alone=alone, runs=runs)
+            results = measure_runs(programs, kind, windows, tools, alone=alone, runs=runs, rate=rate)
             times = [median(median(costs[each].windows) for costs in results) for each in programs]
             saved = 100 * (1 - ratio(results, "keepalive-py", "epoll"))
             print(
@@ -132,8 +140,11 @@ if __name__ == "__main__":
     parser.add_argument("--engines", action="store_true")
     parser.add_argument("--windows", type=int, default=7)
     parser.add_argument("--runs", type=int, default=1)
+    parser.add_argument("--rate", type=int, default=RATE)
     given = parser.parse_args()
     if given.engines:
-        compare_engines(given.kinds, given.windows, alone=given.alone, runs=given.runs)
+        compare_engines(given.kinds, given.windows, alone=given.alone, runs=given.runs, rate=given.rate)
     else:
-        sys.exit(int(compare(given.kinds, given.windows, alone=given.alone, runs=given.runs)))
+        sys.exit(
+            int(compare(given.kinds, given.windows, alone=given.alone, runs=given.runs, rate=given.rate))
+        )

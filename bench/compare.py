@@ -3,8 +3,8 @@
     bench/compare.py [--servers 10000] [--windows 7] [--reloads 1000]
 
 It prints the tables of check_costs.py, with the programs together and alone, and that of python_checks.py.
-The last table has the CPU time of starts, reloads and `-t`, the memory, and the longest pause of the checks
-during a reload; there the programs run alternately. CPU time and memory (PSS) include child processes.
+The last table has the longest pause of the checks during a reload, and with `--reloads` the growth of the
+memory (PSS); there the programs run alternately. interfaces.py has the times of starts and reloads.
 
 It runs the keepalived of PATH, or the one that KEEPALIVED names. With 2.2.7 and 10,000 real servers it takes
 minutes, because its reloads do.
@@ -25,7 +25,6 @@ import mmap
 import os
 import shutil
 import signal
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -50,9 +49,7 @@ RATE = 1000  # checks a second
 POOL_SIZE = 10  # real servers of a virtual server
 TIMEOUT = 600.0  # seconds for a start or reload
 IDLE_CPU = 0.01  # seconds of CPU time in half a second of an idle daemon
-RELOADS = 3
 CPUCLOCK_SCHED = 2  # linux/posix-timers.h
-DIFFERENT = ", all different"
 CHECKS = {
     "TCP": "TCP_CHECK {\n  connect_timeout 5\n }",
     "HTTP": "HTTP_GET {\n  url {\n   path /health\n   status_code 200-299\n  }\n  connect_timeout 5\n }",
@@ -112,16 +109,16 @@ class Server:
 
 
 class Daemon:
-    """One of the two programs with a configuration of its own."""
+    """keepalived, keepalive-py or HAProxy. Without `config` it gets its file from `configure`."""
 
-    def __init__(self, name: str, directory: Path) -> None:
+    def __init__(self, name: str, directory: Path, config: Path | None = None, *options: str) -> None:
         self.name = name
         self.spawn: Callable[..., subprocess.Popen[bytes]] = subprocess.Popen
         if IPVS.exists():  # two programs cannot share a table
             self.spawn = partial(Namespace(name).call, subprocess.Popen)
-        self._config = directory / f"{name}.conf"
+        self._config = config or directory / f"{name}.conf"
         self._log = directory / f"{name}.log"
-        self._environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
+        self._environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "", "TMPDIR": str(directory)}
         files = ["-p", str(directory / f"{name}.pid"), "-c", str(directory / f"{name}-checkers.pid")]
         self.command = [KEEPALIVED]
         if name == "keepalive-py":
@@ -134,17 +131,18 @@ class Daemon:
                 "none",
                 "--dataplane",
                 dataplane,
+                "--dump-dir",
+                str(directory),
             ]
+        elif name == "HAProxy":
+            self.command = ["haproxy"]
         elif not IPVS.exists():
             self._environment["LD_PRELOAD"] = build_standin(directory)
-        self.command += ["-f", str(self._config)]
-        self._arguments = ["-C", "-n", "-l", "-G", *files]
+        self.command += ["-f", str(self._config), *options]
+        self._arguments = ["-db"] if name == "HAProxy" else ["-C", "-n", "-l", "-G", *files]
 
-    def configure(
-        self, kind: str, servers: int, interval: float, weight: int = 1, differ: bool = False
-    ) -> None:
-        """Write a file in which the last real server has `weight`. With `differ` no two blocks are equal, so
-        that none can be copied."""
+    def configure(self, kind: str, servers: int, interval: float, weight: int = 1) -> None:
+        """Write a uniform file, in which the last real server has `weight`."""
         port, last = PORTS[self.name], servers - 1
         parts = ["global_defs {\n script_user root\n}\n"]
         for number in range(servers):
@@ -155,10 +153,7 @@ class Daemon:
                 )
                 parts.append(f" delay_loop {interval:g}\n lb_algo rr\n lb_kind NAT\n protocol TCP\n")
             parts.append(f" real_server 127.{1 + high}.{middle}.{low} {port} {{\n")
-            check = CHECKS[kind]
-            if differ:
-                check = check.replace("/health", f"/health/{number}").replace("out 5", f"out 5.{number:06}")
-            parts.append(f"  weight {weight if number == last else 1}\n  {check}\n }}\n")
+            parts.append(f"  weight {weight if number == last else 1}\n  {CHECKS[kind]}\n }}\n")
         self._config.write_text("".join(parts) + "}\n")
 
     @contextlib.contextmanager
@@ -167,7 +162,8 @@ class Daemon:
             command = self.command + self._arguments
             self._process = self.spawn(command, stdout=log, stderr=log, env=self._environment)
         try:
-            self.wait_for("Startup complete")
+            if self.name != "HAProxy":
+                self.wait_for("Startup complete")
             yield
         finally:
             self._process.terminate()
@@ -189,17 +185,13 @@ class Daemon:
                 time.sleep(0.002)
                 tail = tail[-len(text) :] + log.read()
 
-    def test_config(self) -> float:
-        """Run `-t` and return its CPU time."""
-        quiet = subprocess.DEVNULL
-        process = subprocess.Popen([*self.command, "-t"], stdout=quiet, stderr=quiet, env=self._environment)
-        _pid, _status, usage = os.wait4(process.pid, 0)
-        return usage.ru_utime + usage.ru_stime
+    def send(self, number: signal.Signals) -> None:
+        self._process.send_signal(number)
 
     def reload(self) -> float:
         """Send SIGHUP and return the seconds until the changed weight is applied."""
         offset, began = self._log.stat().st_size, time.monotonic()
-        self._process.send_signal(signal.SIGHUP)
+        self.send(signal.SIGHUP)
         self.wait_for("Changing weight", offset)
         return time.monotonic() - began
 
@@ -256,32 +248,6 @@ def measure_pause(pair: Pair, servers: int, directory: Path) -> Iterator[Row]:
     yield Row(f"longest pause of the checks in a reload, {servers:,} servers", *pauses, "ms", 1.0)
 
 
-def measure_size(pair: Pair, servers: int, differ: bool = False) -> Iterator[Row]:
-    """Start and reload with checks so rare that they do not count."""
-    results = []
-    for daemon in pair:
-        daemon.configure("TCP", servers, 86400.0, differ=differ)
-        with daemon.running():
-            start, memory = daemon.cpu_when_idle(), daemon.memory()
-            costs, delays = [], []
-            for number in range(RELOADS):
-                daemon.configure("TCP", servers, 86400.0, weight=2 + number, differ=differ)
-                before = daemon.cpu()
-                delays.append(daemon.reload())
-                costs.append(daemon.cpu_when_idle() - before)
-            values = (start, statistics.median(costs), statistics.median(delays), memory, daemon.memory())
-            results.append(values)
-    names = (
-        ("start, CPU", "s", None),
-        ("reload with one changed weight, CPU", "s", 1.25),
-        ("the same, until it is applied", "s", None),
-        ("memory", "MB", None),
-        (f"memory after {RELOADS} reloads", "MB", None),
-    )
-    for (name, unit, limit), theirs, ours in zip(names, *results, strict=True):
-        yield Row(f"{servers:,} servers{DIFFERENT * differ}: {name}", theirs, ours, unit, limit)
-
-
 def measure_growth(pair: Pair, servers: int, reloads: int) -> Iterator[Row]:
     """Reload again and again, and read the memory on the way."""
     counts = sorted({max(1, reloads // part) for part in (10, 2, 1)})
@@ -299,17 +265,9 @@ def measure_growth(pair: Pair, servers: int, reloads: int) -> Iterator[Row]:
         yield Row(f"{servers:,} servers: memory after {count:,} reloads", theirs, ours, "MB")
 
 
-def measure_config_test(pair: Pair) -> Iterator[Row]:
-    costs = []
-    for daemon in pair:
-        daemon.configure("TCP", 10, 10.0)
-        costs.append(statistics.median(daemon.test_config() for _ in range(3)))
-    yield Row("`-t` with 10 servers, CPU", costs[0], costs[1], "s")
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description="Compare keepalive-py with keepalived.")
-    parser.add_argument("--servers", type=int, nargs="+", default=[10_000])
+    parser.add_argument("--servers", type=int, default=10_000)
     parser.add_argument("--windows", type=int, default=7, help="of 2 s for each kind of check; 0: no checks")
     parser.add_argument("--reloads", type=int, default=0, help="measure the memory over so many reloads")
     parser.add_argument("--real-time", action="store_true", help="run before all else (SCHED_RR)")
@@ -329,20 +287,11 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         pair = Daemon("keepalived", directory), Daemon("keepalive-py", directory)
-        first = arguments.servers[0]
-        parts: list[Callable[[], Iterator[Row]]] = [
-            lambda: measure_pause(pair, first, directory),
-            lambda: measure_config_test(pair),
-            *[lambda servers=servers: measure_size(pair, servers) for servers in arguments.servers],
-            lambda: measure_size(pair, first, differ=True),
-        ]
+        rows = list(measure_pause(pair, arguments.servers, directory))
         if arguments.reloads:
-            parts.append(lambda: measure_growth(pair, first, arguments.reloads))
-        print("| | keepalived | keepalive-py | ratio |\n|---|--:|--:|--:|")
-        for part in parts:
-            for row in part():
-                print(row, flush=True)
-                exceeded = exceeded or row.exceeds_limit
+            rows += measure_growth(pair, arguments.servers, arguments.reloads)
+        print("| | keepalived | keepalive-py | ratio |\n|---|--:|--:|--:|", *rows, sep="\n")
+        exceeded = exceeded or any(row.exceeds_limit for row in rows)
     return int(exceeded)
 
 
