@@ -10,7 +10,7 @@ import pytest
 
 pytestmark = pytest.mark.release  # CI runs this demonstration in tests/traffic and tests/vm
 
-DEMO = Path(__file__).parents[2] / "examples/demo/demo.py"
+DEMO = Path(__file__).parents[2] / "examples/health-checks/demo.py"
 
 
 def test_the_demonstration_succeeds() -> None:

@@ -172,7 +172,7 @@ def test_it_is_installed_upgraded_under_traffic_and_removed(node, built, newer, 
 
 def test_the_demo_runs_with_the_address_of_the_client(node, built):
     install(node, rpm_of(built))
-    output = node.shell(f"{HOME}/bin/python /usr/share/doc/keepalive-py/examples/reference/demo.py")
+    output = node.shell(f"{HOME}/bin/python /usr/share/doc/keepalive-py/examples/demo/demo.py")
     assert "reads the client 198.51.100.7:" in output
     assert "Demo finished." in output
 

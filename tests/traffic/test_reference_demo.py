@@ -4,7 +4,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-DEMO = Path(__file__).parents[2] / "examples/reference/demo.py"
+DEMO = Path(__file__).parents[2] / "examples/demo/demo.py"
 
 
 def test_it_balances_without_any_program_and_fits_a_screen():

@@ -14,7 +14,7 @@ from lab import machine
 pytestmark = pytest.mark.release  # CI has the present kernel and the last release
 
 HERE = Path(__file__).parent
-DEMO = HERE.parents[1] / "examples/demo"
+DEMO = HERE.parents[1] / "examples/health-checks"
 SERIES = ("5.10", "6.1")
 LIMIT = 600.0  # seconds; some 40 where the machine is idle
 IMPORTS = (*machine.PROGRAM_MODULES, "lab.guest")

@@ -32,9 +32,9 @@ def macos(tmp_path):
         "keepalive-py --version",
         "keepalive-ctl config check tests/lab/everything.conf",
         "keepalive-ctl config lint tests/lab/everything.conf",
-        "keepalive-ctl config diff examples/reference/keepalived.conf tests/lab/everything.conf",
+        "keepalive-ctl config diff examples/demo/keepalived.conf tests/lab/everything.conf",
         "keepalive-ctl config render -t cluster.conf.j2 -v templates/fullnat.values.yaml",
-        "keepalive-ctl render bird -f examples/reference/keepalived.conf",
+        "keepalive-ctl render bird -f examples/demo/keepalived.conf",
     ],
 )
 def test_a_tool_for_files_prints_the_same(macos, words):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-DEMO = Path(__file__).resolve().parents[3] / "examples/demo/demo.py"
+DEMO = Path(__file__).resolve().parents[3] / "examples/health-checks/demo.py"
 
 
 @pytest.mark.slow
