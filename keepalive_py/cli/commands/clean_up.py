@@ -9,6 +9,7 @@ import sys
 
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.dpvs_note import note_dpvs
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system.state_directory import StateDirectory
@@ -43,6 +44,4 @@ def run(args: argparse.Namespace) -> int:
     return 1 if failures else 0
 
 
-COMMAND = Command(
-    "clean-up", "remove all that a daemon which no longer runs has left in the kernel", arguments, run
-)
+COMMAND = Command("clean-up", SUMMARIES["clean-up"], arguments, run)

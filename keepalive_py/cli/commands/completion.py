@@ -16,6 +16,7 @@ from collections.abc import Iterator, Mapping
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.options import FLAGS, OWN_FLAGS
 from keepalive_py.config.build import language
 
@@ -154,4 +155,4 @@ def daemon_options() -> list[str]:
     return [f"--{flag.long}{'=' if flag.argument else ''}" for flag in FLAGS + OWN_FLAGS if not flag.hidden]
 
 
-COMMAND = Command("completion", "print the completion script for bash or zsh", arguments, run)
+COMMAND = Command("completion", SUMMARIES["completion"], arguments, run)

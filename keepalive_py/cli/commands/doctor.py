@@ -20,6 +20,7 @@ from keepalive_py.cli.commands.doctor_node import MAX_TIMEOUT, WAIT, WAIT_FOR_NA
 from keepalive_py.cli.commands.doctor_output import all_clear, as_json, lines
 from keepalive_py.cli.commands.doctor_real_server import examine_real_server
 from keepalive_py.cli.control_options import control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.model import Forwarding
 from keepalive_py.errors import KeepaliveError
@@ -116,4 +117,4 @@ def run(args: argparse.Namespace) -> int:
     return EXIT_STATUS[state]
 
 
-COMMAND = Command("doctor", "find out why clients do not get through, and how to fix it", arguments, run)
+COMMAND = Command("doctor", SUMMARIES["doctor"], arguments, run)

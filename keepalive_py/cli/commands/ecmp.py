@@ -7,6 +7,7 @@ import argparse
 from pathlib import Path
 
 from keepalive_py.cli.commands import Command, examples
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.ecmp.flow import Flow, NextHop
 from keepalive_py.ecmp.shares import METHODS, chooser, flows, move, shares
 from keepalive_py.errors import KeepaliveError
@@ -135,4 +136,4 @@ def print_shares(title: str, shares_by_node: dict[str, float]) -> None:
     print(f"{title}: " + ", ".join(f"{name} {share:.1%}" for name, share in shares_by_node.items()))
 
 
-COMMAND = Command("ecmp", "calculate the share of each node of an ECMP route", arguments, run)
+COMMAND = Command("ecmp", SUMMARIES["ecmp"], arguments, run)

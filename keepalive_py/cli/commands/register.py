@@ -14,6 +14,7 @@ import sys
 import structlog
 
 from keepalive_py.cli.commands import Command, examples
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cluster.etcd import EtcdClient
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.cluster.membership import PREFIX
@@ -130,6 +131,4 @@ async def register(block: Cluster, name: str, weight: int, seconds: int, *, remo
         await gateway.close()
 
 
-COMMAND = Command(
-    "register", "add a real server to a pool of a cluster while the command runs", arguments, run
-)
+COMMAND = Command("register", SUMMARIES["register"], arguments, run)

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 
 from keepalive_py.cli.commands import Command, examples, json_argument, namespace_argument, print_json
 from keepalive_py.cli.dpvs_note import note_dpvs
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.config.blocks.dpvs import SCHEMES, DpvsAgent
 from keepalive_py.config.model import SchedulerFlag
 from keepalive_py.dataplane import choose, in_use
@@ -157,6 +158,4 @@ def counters_as_json(counters: Counters) -> dict[str, int]:
     return {name: getattr(counters, name) for name in Counters.__slots__}
 
 
-COMMAND = Command(
-    "table", "show the services and servers in the kernel, with local addresses", arguments, run
-)
+COMMAND = Command("table", SUMMARIES["table"], arguments, run)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 
 from keepalive_py.cli.commands import Command, examples
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.takeover.programs import KEEPALIVE_PY, KEEPALIVED_PROGRAM, find_running
 from keepalive_py.cli.takeover.replacement import replace
 
@@ -35,6 +36,4 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-COMMAND = Command(
-    "takeover", "replace a running keepalived by keepalive-py without an interruption", arguments, run
-)
+COMMAND = Command("takeover", SUMMARIES["takeover"], arguments, run)

@@ -9,6 +9,7 @@ import secrets
 import sys
 
 from keepalive_py.cli.commands import Command, examples
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.config.keywords.teams import NAME, NAME_RULE
 from keepalive_py.control.http.tokens import DIGEST_PREFIX, ROLES, SERVICES_PREFIX
 
@@ -61,6 +62,4 @@ def run(args: argparse.Namespace) -> int:
     return 0
 
 
-COMMAND = Command(
-    "token", "create a token for the API on TCP, and print its line for the tokens file", arguments, run
-)
+COMMAND = Command("token", SUMMARIES["token"], arguments, run)

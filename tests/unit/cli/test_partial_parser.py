@@ -33,6 +33,10 @@ def test_a_command_is_the_same_as_in_the_whole_parser(word):
     assert command(word, chosen=word) == command(word, chosen="")
 
 
+def test_the_help_is_that_of_the_whole_parser():
+    assert ctl.argument_parser("--help").format_help() == ctl.argument_parser().format_help()
+
+
 def test_only_the_large_groups_import_all_files():
     everything = list(ctl.commands())
     assert {word for word in WORDS if list(ctl.commands(word)) == everything} == {"config", "announcer"}

@@ -21,6 +21,7 @@ from keepalive_py.announcer.render import (
 )
 from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
@@ -202,6 +203,4 @@ def switch_notes(config: Config, block: BgpAnnouncer, switch: Switch) -> Iterato
         yield DERIVED_ID
 
 
-COMMAND = Command(
-    "render", "print the configuration of a routing daemon, for a node or a switch", arguments, run
-)
+COMMAND = Command("render", SUMMARIES["render"], arguments, run)

@@ -17,6 +17,7 @@ from keepalive_py.cli.commands.daemon.describe import (
 )
 from keepalive_py.cli.commands.daemon.lists import service_option
 from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.terminal import Colorizer, format_milliseconds, sparkline
 from keepalive_py.client.blocking import Client
 from keepalive_py.client.formats import format_duration, pluralize, timestamp
@@ -136,7 +137,5 @@ def check_lines(check: Row, paint: Colorizer) -> Iterator[str]:
 
 COMMANDS = (
     Command("checks run", "run the checks of a real server now", run_arguments, asking(run)),
-    Command(
-        "why", "explain the state of a real server: its checks and latest events", why_arguments, asking(why)
-    ),
+    Command("why", SUMMARIES["why"], why_arguments, asking(why)),
 )

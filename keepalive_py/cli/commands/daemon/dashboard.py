@@ -8,6 +8,7 @@ import os
 
 from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.client.blocking import Client
 from keepalive_py.errors import KeepaliveError
 
@@ -62,4 +63,4 @@ def link(port: int, one_time_token: str) -> str:
     return f"http://{HOST}:{port}/#once={one_time_token}"
 
 
-COMMAND = Command("dashboard", "serve the web page on a port of loopback", arguments, asking(run))
+COMMAND = Command("dashboard", SUMMARIES["dashboard"], arguments, asking(run))

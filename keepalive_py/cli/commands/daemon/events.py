@@ -11,6 +11,7 @@ from typing import Any
 
 from keepalive_py.cli.commands import Command, examples, json_argument
 from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.client.api import NotAnswered, with_query
 from keepalive_py.client.blocking import Client
@@ -124,6 +125,4 @@ def colour(kind: str) -> str:
     return "green" if kind.endswith(GOOD_KINDS) else ""
 
 
-COMMAND = Command(
-    "events", "list recent events with their reasons; -f prints new ones", arguments, asking(run)
-)
+COMMAND = Command("events", SUMMARIES["events"], arguments, asking(run))

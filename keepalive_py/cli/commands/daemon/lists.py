@@ -20,6 +20,7 @@ from keepalive_py.cli.commands.daemon.describe import (
     state_reason,
 )
 from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.terminal import Cell, Colorizer, format_milliseconds, sparkline, table
 from keepalive_py.client.blocking import Client
 from keepalive_py.client.formats import format_duration
@@ -223,19 +224,19 @@ def check_cells(row: Row) -> Sequence[Cell]:
 COMMANDS = (
     Command(
         "services",
-        "list virtual servers and their state",
+        SUMMARIES["services"],
         service_arguments,
         asking(listing("services", SERVICE_HEADS, service_cells)),
     ),
     Command(
         "servers",
-        "list real servers and their state",
+        SUMMARIES["servers"],
         server_list_arguments,
         asking(listing("servers", SERVER_HEADS, server_cells)),
     ),
     Command(
         "checks",
-        "list health checks and their last results; `checks run` runs them now, `checks try` from a file",
+        SUMMARIES["checks"],
         check_list_arguments,
         asking(listing("checks", CHECK_HEADS, check_cells)),
     ),

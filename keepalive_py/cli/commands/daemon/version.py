@@ -10,6 +10,7 @@ from keepalive_py import __version__
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.daemon.overrides import duration
 from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.client.api import NotAnswered
 from keepalive_py.client.blocking import Client
 
@@ -63,6 +64,4 @@ def run(client: Client, args: argparse.Namespace) -> int:
     return int(args.wait is not None and daemon != __version__)
 
 
-COMMAND = Command(
-    "version", "show the installed version and that of the running daemon", arguments, asking(run)
-)
+COMMAND = Command("version", SUMMARIES["version"], arguments, asking(run))

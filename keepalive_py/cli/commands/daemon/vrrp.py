@@ -8,6 +8,7 @@ from typing import Any
 
 from keepalive_py.cli.commands import Command, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.control_options import asking, control_argument
+from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.terminal import Cell, Colorizer, table
 from keepalive_py.client.blocking import Client
 from keepalive_py.client.formats import format_duration
@@ -79,4 +80,4 @@ def problems(reply: Mapping[str, Any]) -> Iterator[str]:
             )
 
 
-COMMAND = Command("vrrp", "list VRRP instances with state, master and reason", arguments, asking(run))
+COMMAND = Command("vrrp", SUMMARIES["vrrp"], arguments, asking(run))
