@@ -3,10 +3,14 @@
     PYTHONPATH=tests python -m lab.deployments 200
     PYTHONPATH=tests python -m lab.deployments 10 --release 7f074a8
 
-A history writes files, runs `-t`, sends SIGHUP, runs the unit's ExecReload, restarts, boots and upgrades. Its
-edits are ordinary ones, typos, blank and deleted files, and scripts and interfaces that come late. The daemon
-has the package's options. After each start, its IPVS table and addresses must be those of a keepalived that
-starts on a new host with the same files. Late things have arrived by then, as keepalived needs them.
+A history writes files, runs `-t`, sends SIGHUP, runs the unit's ExecReload, restarts, boots, upgrades, and
+boots a clone with the node's state. Its edits are ordinary ones, a generator's files, typos, blank and
+deleted files, a retired node's file, and scripts and interfaces that come late. The daemon has the package's
+options. After each start, its IPVS table and addresses must be those of a keepalived that starts on a new
+host with the same files. Late things have arrived by then, as keepalived needs them.
+
+With an odd seed, the daemon has the name keepalived. Then the same holds after each SIGHUP, unless a file is
+blank, on hold, or is the missing main file, or a running instance would move to a missing interface.
 
 Some histories cut a file or roll back. Under such a hold, keepalived gets the files that were accepted last,
 and the daemon must have a critical problem. A restart that finds no file leaves the table, as the package's
@@ -45,6 +49,7 @@ PORTS = {"conf.d/blog.conf": 81, "conf.d/shop.conf": 80}
 LIMIT = 300  # seconds for a step
 SETTLE_TIME = 40  # seconds in which both programs have to agree
 PACKAGE_OPTIONS = ("--dont-release-ipvs",)
+RETIRED = "global_defs {\n router_id spare\n}\n"
 UNDONE = " persistence_timeout 77\n"
 COMMANDS = ctl.argument_parser("reload")
 
@@ -95,6 +100,8 @@ class History:
         self.late_links = []
         self.late_scripts = []
         self.host = Host(directory / "ours", self.links)
+        self.node = 0
+        self.is_keepalived = seed % 2 == 1
         self.daemon = self._create_daemon()
         self.files = {MAIN: self._main(), **{name: self._service(name) for name in PORTS}}
         self.accepted = {}  # the files that the daemon runs
@@ -106,6 +113,7 @@ class History:
         self._start(is_boot=True, compares=False)
         edits = [self.edit_service, self.edit_service, self.edit_instance, self.misspell, self.blank]
         edits += [self.delete, self.name_late_script, self.name_late_link, self.cut_file, self.roll_back]
+        edits += [self.generate, self.generate, self.retire]
         deliveries = [self.test, self.signal, self.signal, self.reload, self.reload]
         for _ in range(2):
             for _ in range(self.chance.randint(1, 3)):
@@ -115,7 +123,7 @@ class History:
                     self._take(delivery)
             if self.chance.random() < 0.12:
                 self._take(self.upgrade)
-            self._take(self.chance.choice((self.restart, self.boot)))
+            self._take(self.chance.choice((self.restart, self.restart, self.boot, self.boot, self.clone)))
 
     def close(self):
         if self.is_running:
@@ -128,10 +136,15 @@ class History:
         step()
 
     def _create_daemon(self):
-        options = ("-G", *PACKAGE_OPTIONS, f"--state-directory={self.directory}/state")
+        options = ("-G", *PACKAGE_OPTIONS, f"--state-directory={self.directory}/state", f"-inode{self.node}")
         kind = KeepalivePy if self.program else PreloadedKeepalivePy
         daemon = kind(self.host.namespace, self.host.directory, options=options)
         daemon.program = self.program or daemon.program
+        if self.is_keepalived:
+            link = self.directory / "keepalived"
+            if not link.exists():
+                link.symlink_to(daemon.program)
+            daemon.program = str(link)
         return daemon
 
     @property
@@ -162,7 +175,7 @@ class History:
         self.cut.discard(name)
         if text is not None:
             self.files[name] = text
-        if not self.files.get(MAIN, "").strip():  # a cut that no reload sees again would be another case
+        if "include" not in self.files.get(MAIN, ""):  # a cut that no reload sees again would be another case
             for each in sorted(self.cut):
                 self._write(each, self._service(each))
 
@@ -172,6 +185,16 @@ class History:
 
     def edit_instance(self):
         self._write(MAIN, self._main())
+
+    def generate(self):
+        """Write a file with a generator's habits: a server twice, a repeated line, or an obsolete keyword."""
+        name = self.chance.choice(list(PORTS))
+        twice = 2 * "real_server 10.2.0.20 8080 {\n  weight 1\n }\n "
+        habits = self.chance.sample([twice, "protocol TCP\n", "nat_mask 255.255.255.0\n"], 2)
+        self._write(name, self._service(name, " ".join(habits)))
+
+    def retire(self):
+        self._write(MAIN, RETIRED)
 
     def misspell(self):
         name = self.chance.choice([MAIN, *PORTS])
@@ -227,7 +250,7 @@ class History:
         """Return the files that the main file leads to."""
         if MAIN not in self.files:
             return {}
-        return dict(self.files) if self.files[MAIN].strip() else {MAIN: self.files[MAIN]}
+        return dict(self.files) if "include" in self.files[MAIN] else {MAIN: self.files[MAIN]}
 
     def _is_held(self):
         return bool(self.cut) or (
@@ -264,6 +287,16 @@ class History:
 
     def signal(self):
         self._reload_by(self.daemon.reload)
+        files = self._read_files()
+        is_honest = files and all(text.strip() for text in files.values()) and not self._is_held()
+        loses_link = (
+            self.late_links and "bond0" in files.get(MAIN, "") and "vrrp" in self.accepted.get(MAIN, "")
+        )
+        if self.is_keepalived and self.is_running and is_honest and not loses_link:
+            assert self.accepted == files, f"a signal was refused\n{self.daemon.tail()}"
+            self._bring_late_things()
+            self.counts["signals that run the files"] += 1
+            self._compare(files)
 
     def reload(self):
         arguments = COMMANDS.parse_args(["--control", str(self.daemon.control), "reload"])
@@ -296,8 +329,16 @@ class History:
         self.daemon = self._create_daemon()
         self._start(is_boot=True)
 
-    def _start(self, is_boot, compares=True):
-        self._ask_daemon(self.daemon.start, "Startup complete")
+    def clone(self):
+        """Boot with this state directory as another node, for which no hold counts."""
+        for name in sorted(self.cut):  # keepalived would read the following files as a part of it
+            self._write(name, self._service(name))
+        self.host.write(self.files)
+        self.node += 1
+        self.has_rolled_back = False
+        self.boot()
+
+    def _bring_late_things(self):
         for name in self.late_links:
             self.host.add_link(name)
         self.links += self.late_links
@@ -306,6 +347,10 @@ class History:
             script.write_text("#!/bin/sh\n")
             script.chmod(0o755)
         self.late_scripts = []
+
+    def _start(self, is_boot, compares=True):
+        self._ask_daemon(self.daemon.start, "Startup complete")
+        self._bring_late_things()
         assert self.is_running == (MAIN in self.files), "a start needs the main file, and nothing else"
         if not self.is_running:
             self.counts["starts without a file"] += 1
