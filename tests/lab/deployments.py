@@ -289,9 +289,8 @@ class History:
         self._reload_by(self.daemon.reload)
         files = self._read_files()
         is_honest = files and all(text.strip() for text in files.values()) and not self._is_held()
-        loses_link = (
-            self.late_links and "bond0" in files.get(MAIN, "") and "vrrp" in self.accepted.get(MAIN, "")
-        )
+        lacks_link = self.late_links and "bond0" in files.get(MAIN, "")
+        loses_link = lacks_link and "vrrp_instance" in self.accepted.get(MAIN, "")
         if self.is_keepalived and self.is_running and is_honest and not loses_link:
             assert self.accepted == files, f"a signal was refused\n{self.daemon.tail()}"
             self._bring_late_things()

@@ -14,3 +14,8 @@ NO_GUIDES = {
 def test_no_guide_has_more_than_its_words():
     too_long = {page.stem for page in DOCS.glob("*.md") if len(page.read_text().split()) > MAX_WORDS}
     assert too_long - READ_THROUGH - NO_GUIDES == set()
+
+
+def test_the_commands_and_the_changelog_stay_short():
+    assert len((DOCS / "commands.md").read_text().split()) <= 20_000
+    assert len((DOCS.parent / "CHANGELOG.md").read_text().split()) <= 6_000
