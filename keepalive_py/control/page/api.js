@@ -3,6 +3,8 @@
 
 const RESPONSE_TIMEOUT = 15000; // ms
 const CHANGE_TIMEOUT = 30000; // ms; a drain waits up to 25 s for another node to take over
+const MAX_SILENCE = 35000; // ms; the daemon writes to a quiet stream every 15 s
+const MAX_PAUSE = 4000; // ms until the stream is opened again
 const STORAGE_KEY = "keepalive_py token";
 
 /** `plain` is the message without the hint, which is for other clients. */
@@ -24,12 +26,19 @@ export function setToken(value) {
 export const hasToken = () => Boolean(token);
 
 function headers(more = {}) {
+  if (/[^ -~]/.test(token)) {
+    const text = "a token has only ASCII characters"; // the browser would not send it
+    throw new Unauthorised(text, text);
+  }
   return token ? { Authorization: `Bearer ${token}`, ...more } : more;
 }
 
+const LINK = /^#(once|token)=([\w.~-]+)$/;
+export const hasLink = () => LINK.test(location.hash);
+
 /** Read a token from the address (#token=…, or #once=…, which is exchanged) and remove it there. */
 export async function enter() {
-  const [, kind, value] = /^#(once|token)=([\w.~-]+)$/.exec(location.hash) || [];
+  const [, kind, value] = LINK.exec(location.hash) || [];
   if (!kind) return;
   history.replaceState(null, "", location.pathname);
   if (kind === "token") setToken(value);
@@ -48,7 +57,8 @@ export async function ask(method, path, body) {
     signal: AbortSignal.timeout(timeout),
     cache: "no-store",
   }).catch((error) => {
-    if (method === "GET" || error.name !== "TimeoutError") throw error;
+    if (error.name !== "TimeoutError") throw error;
+    if (method === "GET") throw new Error(`none within ${timeout / 1000} s`);
     throw new Error(`The daemon has not answered within ${timeout / 1000} s. It may still have made the change.`);
   });
   if (response.ok) return response.json();
@@ -73,22 +83,29 @@ export async function follow(path, onEvent, onError) {
   let last = "",
     pause = 500;
   for (;;) {
+    const request = new AbortController();
+    const giveUp = () => setTimeout(() => request.abort(new Error("The stream of events is silent.")), MAX_SILENCE);
+    let timer = giveUp();
     try {
       const response = await fetch(path, {
         headers: headers(last ? { "Last-Event-ID": last } : {}),
+        signal: request.signal,
         cache: "no-store",
       });
       if (!response.ok) throw await refusal(response);
       pause = 500;
       await read(response.body, (id, data) => {
+        clearTimeout(timer);
+        timer = giveUp();
         if (id) last = id;
         if (data) onEvent(JSON.parse(data), id);
       });
     } catch (error) {
       onError(error);
     }
+    clearTimeout(timer);
     await new Promise((done) => setTimeout(done, pause));
-    pause = Math.min(pause * 2, 15000);
+    pause = Math.min(pause * 2, MAX_PAUSE);
   }
 }
 

@@ -1,7 +1,7 @@
 // Polls the API, shows the result, and warns when the data is old.
 
-import { $, age, clock, dress, h, many, say } from "./dom.js";
-import { Unauthorised, enter, follow, get, hasToken, setToken } from "./api.js";
+import { $, age, clock, dress, h, many, say, toast } from "./dom.js";
+import { Unauthorised, enter, follow, get, hasLink, hasToken, setToken } from "./api.js";
 import { makeActions } from "./actions.js";
 import { forget, showDetail } from "./detail.js";
 import { VirtualList } from "./list.js";
@@ -20,12 +20,14 @@ import { makeRow, showRow } from "./services.js";
 import { counted, selected, store, update } from "./store.js";
 
 const MIN_POLL_INTERVAL = 2000; // ms
+const MAX_POLL_INTERVAL = 5000; // ms; a slow response may have waited for a daemon that is well again
 const STALE_AGE = 8000,
   LOST_AGE = 20000; // ms since the last response
 const FILTERS = { all: "All", trouble: "Trouble", held: "Drained" };
 
 const view = {
   filter: "all",
+  caller: "", // the name and the rights of the token, as JSON
   open: null, // the name of the service whose details are shown
   answered: 0, // time of the last response
   changed: 0, // time of the last response with new data
@@ -61,7 +63,7 @@ async function refresh() {
   view.asking = true;
   const began = performance.now();
   try {
-    if (!store.caller) await loadCaller();
+    if (!(await loadCaller())) return location.reload(); // nothing that the former rights have shown may stay
     const before = store.at;
     update(await get("/v1/overview"));
     if (store.at !== before) view.changed = Date.now(); // a busy daemon repeats a response for a while
@@ -80,9 +82,9 @@ async function refresh() {
   view.asking = false;
   showLink();
   const cost = performance.now() - began;
-  view.rest = 4 * cost; // limits the load on the daemon
+  view.rest = Math.min(4 * cost, MAX_POLL_INTERVAL); // limits the load on the daemon
   view.ended = performance.now();
-  let pause = Math.max(MIN_POLL_INTERVAL, 10 * cost);
+  let pause = Math.min(Math.max(MIN_POLL_INTERVAL, 10 * cost), MAX_POLL_INTERVAL);
   if (view.again) pause = Math.max(150, view.rest);
   else if (document.hidden) pause = 30000;
   view.again = false;
@@ -96,12 +98,15 @@ function describe(error) {
   return error.message;
 }
 
+/** Return false if the token has other rights than before, or belongs to somebody else. */
 async function loadCaller() {
   const caller = await get("/v1/caller");
+  view.caller ||= JSON.stringify(caller);
   store.caller = caller.name;
   store.role = caller.role;
   store.isTeam = Boolean(caller.services);
   say($("who"), `${caller.name} · ${caller.role}`);
+  return view.caller === JSON.stringify(caller);
 }
 
 let linkTrouble = ""; // error of the link that opened this page
@@ -109,7 +114,6 @@ let linkTrouble = ""; // error of the link that opened this page
 /** `reason`: the error of the last token. */
 function askForToken(reason) {
   setToken("");
-  store.caller = "";
   say($("entry-trouble"), reason);
   $("entry-trouble").hidden = !reason;
   if (!$("entry").open) $("entry").showModal();
@@ -253,21 +257,23 @@ function open(name) {
   location.hash = `#/${encodeURIComponent(name)}`;
 }
 
-function close() {
+function leave() {
   if (view.open) history.pushState(null, "", location.pathname);
   followAddress();
+}
+
+function close() {
+  leave();
   $("rows").focus({ preventScroll: true });
 }
 
 async function followAddress() {
+  if (hasLink()) return location.reload(); // a link with a token was pasted into this tab
   const name = location.hash.startsWith("#/") ? decodeURIComponent(location.hash.slice(2)) : null;
   if (name !== view.open) forget();
   view.open = name;
   list.choose(name);
-  if (name === null) {
-    $("detail").hidden = true;
-    return;
-  }
+  if (name === null) return;
   try {
     await refreshDetail();
     $("detail").scrollIntoView({ block: "nearest" });
@@ -293,8 +299,18 @@ async function refreshDetail() {
     : { overrides: [] };
   if (view.open !== name) return;
   const row = found.services.find((each) => each.service === name) || found.services[0]; // a mark selects both families
-  if (row) showDetail({ ...row, overrides }, act, close);
-  else close();
+  if (row) return showDetail({ ...row, overrides }, act, close);
+  toast(`${name} is no longer configured.`);
+  close();
+}
+
+/** Show the results of a search from their beginning. */
+function search() {
+  if (getComputedStyle($("detail")).position === "fixed") leave(); // it covers the list
+  showList();
+  list.go(0);
+  $("list").scrollTop = 0;
+  $("list").parentElement.scrollIntoView({ block: "start" });
 }
 
 // Keys and other input.
@@ -306,7 +322,11 @@ document.addEventListener("visibilitychange", () => {
 });
 $("node").addEventListener("click", () => act("drain node"));
 $("retry").addEventListener("click", refresh);
-$("find").addEventListener("input", showList);
+$("find").addEventListener("input", search);
+$("skip").addEventListener("click", (event) => {
+  event.preventDefault(); // the address names the open service
+  $("rows").focus();
+});
 $("sort").addEventListener("change", showList);
 document.addEventListener("keydown", (event) => {
   const typing = event.target.matches("input, select, textarea") || event.target.closest("dialog");
@@ -320,7 +340,11 @@ document.addEventListener("keydown", (event) => {
     event.preventDefault();
     $("find").focus();
   } else if (event.key === "ArrowDown" && event.target === $("find")) $("rows").focus();
+  else if (event.key === "Enter" && event.target === $("find")) list.pickHere();
 });
+
+const bar = document.querySelector(".bar");
+new ResizeObserver(() => document.body.style.setProperty("--bar", `${bar.offsetHeight}px`)).observe(bar);
 
 makeTiles();
 setInterval(showLink, 1000);

@@ -2,6 +2,7 @@
 
 import { $, age, count, fill, h, short, took, when } from "./dom.js";
 import { covers, overrideLine } from "./overrides.js";
+import { endpoint } from "./search.js";
 import { draw, spark } from "./spark.js";
 import { MARKS, append, describeState, store, worstFirst } from "./store.js";
 
@@ -9,27 +10,15 @@ const MAX_FULL_SERVERS = 12; // in a larger pool, failed servers come first and 
 
 let curves = new Map(); // connections by server, for the open service
 
-let pressed = false; // replacing an element between pointerdown and pointerup would lose the click
-$("detail").addEventListener("pointerdown", () => {
-  pressed = true;
-});
-for (const end of ["pointerup", "pointercancel"])
-  addEventListener(end, () =>
-    setTimeout(() => {
-      pressed = false;
-    }),
-  );
-
 export function forget() {
   curves = new Map();
+  $("detail").hidden = true;
 }
 
 /** Show a row of /v1/services, with its `overrides`. Focus and scroll position stay. */
 export function showDetail(full, act, close) {
   const place = $("detail"),
     service = store.byName.get(full.service);
-  if (pressed && !place.hidden) return;
-  const top = place.scrollTop;
   fill(place, [
     h(
       "div",
@@ -37,7 +26,7 @@ export function showDetail(full, act, close) {
       h(
         "h2",
         { id: "detail-title", tabindex: "-1", "data-focus": "title" },
-        service ? `${service.title} ${service.protocol}` : full.service,
+        service ? `${service.title} ${service.protocol}`.trim() : full.service,
       ),
       service ? h("span", { class: `pill ${service.state}` }, describeState(service)) : null,
       h(
@@ -50,7 +39,6 @@ export function showDetail(full, act, close) {
     h("ul", { class: "servers" }, ...serverItems(full, act)),
   ]);
   place.hidden = false;
-  place.scrollTop = top;
 }
 
 function serverItems(full, act) {
@@ -86,7 +74,7 @@ function facts(full, service) {
 
 function serverOf(full, server, act, isBrief) {
   const state = server.state,
-    place = server.address.includes(":") ? `[${server.address}]:${server.port}` : `${server.address}:${server.port}`;
+    place = endpoint(server.address, server.port);
   const active = server.counters ? server.counters.active_connections : null;
   const mark = h("span", { class: `mark ${MARKS[state]}` });
   const name = h("b", {}, server.backup ? `${place} (backup)` : place);
@@ -207,5 +195,5 @@ function describeResult(check, last) {
   if (last.result === "passed" && !check.up) return `passed ${check.successes} of ${check.rise} times in a row`;
   if (last.result === "failed") return [last.reason, last.detail].filter(Boolean).join(": ");
   if (last.result === "unknown") return `unknown: ${last.reason} ${last.detail}`;
-  return last.detail || last.result;
+  return [last.result, last.detail].filter(Boolean).join(": ");
 }

@@ -7,7 +7,7 @@ export function h(tag, about = {}, ...children) {
   const element = document.createElement(tag);
   for (const [name, value] of Object.entries(about)) {
     if (value === null || value === undefined || value === false) continue;
-    if (name.startsWith("on")) element.addEventListener(name.slice(2), value);
+    if (name.startsWith("on")) element[name] = value;
     else element.setAttribute(name, value === true ? "" : value);
   }
   element.append(...children.filter((child) => child !== null && child !== undefined));
@@ -28,11 +28,34 @@ export function hint(element, text) {
   if (element.title !== text) element.title = text;
 }
 
-/** Replace the children. The focus moves to the new element with the same `data-focus`. */
+/** Give an element these children. What is unchanged stays in place, with its focus and its selected text. If a
+ *  focused element has moved, the focus follows its `data-focus`; if it is gone, `element` gets the focus. */
 export function fill(element, children) {
-  const focused = element.contains(document.activeElement) ? document.activeElement.dataset.focus : null;
-  element.replaceChildren(...children.filter((child) => child !== null && child !== undefined));
-  if (focused) element.querySelector(`[data-focus="${CSS.escape(focused)}"]`)?.focus({ preventScroll: true });
+  const focused = element.contains(document.activeElement) ? document.activeElement : null;
+  patchChildren(element, children.filter(Boolean));
+  if (!focused || focused.isConnected) return;
+  const moved = element.querySelector(`[data-focus="${CSS.escape(focused.dataset.focus)}"]`);
+  (moved || element).focus({ preventScroll: true });
+}
+
+function patchChildren(element, wanted) {
+  const present = [...element.childNodes];
+  for (const surplus of present.slice(wanted.length)) surplus.remove();
+  wanted.forEach((child, at) => (present[at] ? patch(present[at], child) : element.append(child)));
+}
+
+/** A button with another `data-focus` is replaced, so that a click that has begun cannot get another meaning. */
+function patch(node, wanted) {
+  if (node.nodeName !== wanted.nodeName || node.dataset?.focus !== wanted.dataset?.focus) node.replaceWith(wanted);
+  else if (node.nodeType === Node.TEXT_NODE) say(node, wanted.data);
+  else {
+    for (const name of node.getAttributeNames())
+      if (name !== "open" && !wanted.hasAttribute(name)) node.removeAttribute(name); // the user opens <details>
+    for (const { name, value } of wanted.attributes)
+      if (node.getAttribute(name) !== value) node.setAttribute(name, value);
+    node.onclick = wanted.onclick;
+    patchChildren(node, [...wanted.childNodes]);
+  }
 }
 
 const numbers = new Intl.NumberFormat("en");

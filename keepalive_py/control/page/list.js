@@ -47,7 +47,8 @@ export class VirtualList {
     const first = Math.max(0, Math.floor(-box.top / height) - OVERSCAN);
     const last = Math.min(this.items.length, Math.ceil((innerHeight - box.top) / height) + OVERSCAN);
     for (const [at, element] of this.rows) {
-      if ((at < first || at >= last) && at !== this.here) this.drop(at, element);
+      const isNeeded = (at >= first && at < last) || at === this.here;
+      if (!isNeeded || at >= this.items.length) this.drop(at, element);
     }
     for (let at = first; at < last; at++) this.put(at, height);
     if (this.items.length) this.put(this.here, height);
@@ -95,10 +96,13 @@ export class VirtualList {
     const moves = { ArrowDown: 1, ArrowUp: -1, j: 1, k: -1, PageDown: page, PageUp: -page, Home: -1e9, End: 1e9 };
     if (event.ctrlKey || event.metaKey || event.altKey) return;
     if (event.key in moves) this.go(this.here + moves[event.key]);
-    else if (event.key === "Enter" || event.key === " ") {
-      if (this.items[this.here]) this.pick(this.items[this.here]);
-    } else return;
+    else if (event.key === "Enter" || event.key === " ") this.pickHere();
+    else return;
     event.preventDefault();
+  }
+
+  pickHere() {
+    if (this.items[this.here]) this.pick(this.items[this.here]);
   }
 
   go(at) {

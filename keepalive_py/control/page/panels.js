@@ -178,9 +178,7 @@ export function showAttention(open) {
       ),
     );
   if (!notes.length) shown.push(h("li", { class: "well" }, h("span", { class: "mark ok" }), "No problems."));
-  const text = notes.map((note) => note.title + note.text).join();
-  if ($("attention").dataset.text !== text || !notes.length) fill($("attention"), shown);
-  $("attention").dataset.text = text;
+  fill($("attention"), shown);
   say($("attention-count"), notes.length ? count(notes.length) : "");
 }
 
@@ -191,7 +189,7 @@ function line(note, open) {
     h("span", { class: "more" }, note.more || ""),
   ];
   return note.service
-    ? h("button", { type: "button", onclick: () => open(note.service) }, ...parts)
+    ? h("button", { type: "button", "data-focus": note.title, onclick: () => open(note.service) }, ...parts)
     : h("div", { class: "note" }, ...parts);
 }
 
@@ -233,7 +231,7 @@ function* troubles() {
         text: [describeState(service), counts(service.servers)].filter(Boolean).join(": ") + outages.get(service.name),
         isProblem: Boolean(outages.get(service.name)),
         service: service.name,
-        more: age(store.at - service.changed_at),
+        more: service.quorum_up ? "" : age(store.at - service.changed_at), // the time is that of the quorum
       };
   }
   yield* networkTroubles();
@@ -481,6 +479,7 @@ function leaf(name, detail, state, mark) {
 export function addEvents(fresh) {
   const feed = $("events"),
     rows = fresh.slice(-MAX_EVENTS).reverse().map(row);
+  feed.querySelector(".plain")?.remove(); // an error of the stream, which works again
   feed.prepend(...rows);
   while (feed.children.length > MAX_EVENTS) feed.lastChild.remove();
   say($("events-count"), feed.children.length >= MAX_EVENTS ? `the last ${MAX_EVENTS}` : count(feed.children.length));

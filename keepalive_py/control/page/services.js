@@ -23,7 +23,7 @@ export function showRow(element, service) {
   const [mark, name, strip, up, conns, fresh, curve] = element.children;
   dress(mark, `mark ${service.state}`);
   say(name.children[0], service.title);
-  const about = [service.protocol, service.scheduler, service.forwarding];
+  const about = [service.protocol, service.scheduler, service.forwarding].filter(Boolean);
   const wrong = service.state === "bad" || service.state === "off" ? describeState(service) : counts(service.servers);
   if (wrong) about.unshift(wrong); // first, because the end may be truncated
   say(name.children[1], about.join(" · "));

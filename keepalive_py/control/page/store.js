@@ -1,5 +1,7 @@
 // The state of the daemon, and the connections of the last minutes.
 
+import { endpoint, matcher } from "./search.js";
+
 export const MAX_POINTS = 40; // of a curve
 
 export const store = {
@@ -20,7 +22,6 @@ export const store = {
 };
 
 // A server of /v1/overview is an array: address, state, weight, active connections, and why it is down.
-const addressOfServer = ([address]) => address;
 export const stateOfServer = ([, state]) => state;
 const connectionsOfServer = ([, , , active]) => active;
 
@@ -39,6 +40,7 @@ export function update(overview) {
     place,
     ...stateOf(row),
     title: titleOf(row),
+    protocol: isByMark(row) ? "" : row.protocol,
   }));
   store.byName = new Map(store.services.map((service) => [service.name, service]));
   for (const service of store.services) service.rate = rateOf(service, earlier.get(service.name), seconds);
@@ -102,9 +104,11 @@ function stateOf(row) {
   return { state, up, held, unserved, failover, down: states.filter((each) => each === "down").length, active };
 }
 
+/** A firewall mark takes packets of any protocol. */
+const isByMark = (row) => row.fwmark !== undefined || row.members?.every((member) => member.startsWith("fwmark"));
+
 function addressOf(row) {
-  if (row.address !== undefined)
-    return row.address.includes(":") ? `[${row.address}]:${row.port}` : `${row.address}:${row.port}`;
+  if (row.address !== undefined) return endpoint(row.address, row.port);
   return row.fwmark !== undefined ? row.service.replace("FWM", "fwmark") : `group ${row.group}`;
 }
 
@@ -145,19 +149,8 @@ const ORDERS = {
 };
 
 export function selected(filter, sort, words) {
-  const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
-  const found = store.services.filter(
-    (service) => TESTS[filter](service) && wanted.every((word) => has(service, word)),
-  );
+  const found = store.services.filter(TESTS[filter]).filter(matcher(words));
   return sort === "config" ? found : found.sort(ORDERS[sort]);
 }
 
 export const counted = (filter) => store.services.reduce((sum, service) => sum + (TESTS[filter](service) ? 1 : 0), 0);
-
-function has(service, word) {
-  return (
-    service.name.toLowerCase().includes(word) ||
-    service.title.toLowerCase().includes(word) ||
-    service.servers.some((server) => addressOfServer(server).toLowerCase().includes(word))
-  );
-}
