@@ -88,6 +88,8 @@ class OverrideStore(Component):
         self._labels: Labels = {}  # as of the last configuration
         self._copies: list[Override] = []  # made for a configuration that `configure` has not seen yet
         self._write_lock = asyncio.Lock()
+        self._saves_requested = 0
+        self._saves_done = 0  # the requests that the last finished write has covered
         self._writes: set[asyncio.Task[Any]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
@@ -308,16 +310,25 @@ class OverrideStore(Component):
     # ------------------------------------------------------------ file
 
     async def _save(self) -> bool:
-        """Return whether the overrides are on the disk."""
+        """Return whether the overrides are on the disk. The calls that come during a write share the next."""
+        if not self.is_persistent:
+            return False
+        self._saves_requested += 1
+        number = self._saves_requested
         async with self._write_lock:
-            # In the stored file, the prevailing override of each target comes last.
-            entries: list[Any] = []
-            for key in self.overrides.by_key:
-                entries += (override.as_stored() for override in reversed(self.overrides.all_of(key)))
-            value = {"overrides": entries, "names": self._labels_in_use()}
-            saved = self.is_persistent and await asyncio.to_thread(self._state.save, FILE, value)
-        self._on_saved(successful=saved or not self.is_persistent)
-        return saved
+            if self._saves_done < number:
+                covered = self._saves_requested
+                is_saved = await asyncio.to_thread(self._state.save, FILE, self._file_content())
+                self._saves_done = covered
+                self._on_saved(successful=is_saved)
+            return not self.unsaved
+
+    def _file_content(self) -> Json:
+        """Return what to store. The prevailing override of each target comes last."""
+        entries: list[Any] = []
+        for key in self.overrides.by_key:
+            entries += (override.as_stored() for override in reversed(self.overrides.all_of(key)))
+        return {"overrides": entries, "names": self._labels_in_use()}
 
     def _save_soon(self) -> None:
         self._start_write(self._save())
