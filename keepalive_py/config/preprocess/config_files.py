@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
+from dataclasses import dataclass
+
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, Origin, Span
 from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
 from keepalive_py.config.preprocess import preprocess_diagnostics
@@ -20,6 +23,32 @@ from keepalive_py.config.preprocess.reading_stack import MAX_NESTING, IncludedFi
 __all__ = ["ConfigFiles"]
 
 MAX_FILES = 10_000
+# Of all files together. A hundred thousand real servers, or an access list of a million, take a quarter.
+MAX_TOTAL_BYTES = 256 << 20
+MAX_TOTAL_LINES = 4_000_000
+# Beyond so many bytes, the files of an include are measured before the next is parsed, which takes far longer.
+MEASURING_THRESHOLD = 2 << 20
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """An amount of text."""
+
+    length: int = 0  # bytes
+    lines: int = 0
+
+    @classmethod
+    def of(cls, content: bytes | SourceProblem) -> Size:
+        return cls(len(content), content.count(b"\n")) if isinstance(content, bytes) else cls()
+
+    def __add__(self, other: Size) -> Size:
+        return Size(self.length + other.length, self.lines + other.lines)
+
+    @property
+    def exceeded_limit(self) -> str:
+        if self.length > MAX_TOTAL_BYTES:
+            return f"{MAX_TOTAL_BYTES >> 20} MiB"
+        return f"{MAX_TOTAL_LINES} lines" if self.lines > MAX_TOTAL_LINES else ""
 
 
 class ConfigFiles:
@@ -41,6 +70,8 @@ class ConfigFiles:
         self.include_level = include_level
         self.paths: list[str] = []
         self.watched: list[str] = []
+        self._total = Size()  # of the files that were opened
+        self._measured: dict[str, Size] = {}
         self._stack = stack
         self._diagnostics = diagnostics
 
@@ -61,6 +92,8 @@ class ConfigFiles:
         content = self.source.read(path)
         if isinstance(content, SourceProblem):
             self._diagnostics.add(preprocess_diagnostics.unreadable_main_file(path, content))
+        elif limit := (self._total + Size.of(content)).exceeded_limit:
+            self._diagnostics.add(preprocess_diagnostics.main_file_too_long(path, limit))
         else:
             self._open(path, content, included_from=None)
 
@@ -90,14 +123,15 @@ class ConfigFiles:
                 preprocess_diagnostics.include_missing(missing, resolution.absent, span, is_error)
             )
         if not (is_error and missing is Missing.ALTERNATIVE):
-            self._stack.append(IncludedFiles(iter(resolution.paths), checks, span))
+            self._stack.append(IncludedFiles(deque(resolution.paths), checks, span))
 
     def open_next(self, included: IncludedFiles) -> None:
         """Open the next file of an include, or end the include."""
-        path = next(included.paths, None)
-        if path is None:
+        if not included.paths:
             self._stack.pop()
-        elif refusal := self._refusal(path, included.included_from):
+            return
+        path = included.paths.popleft()
+        if refusal := self._refusal(path, included.included_from):
             self._diagnostics.add(refusal)
         else:
             self._open_included(path, included)
@@ -125,11 +159,29 @@ class ConfigFiles:
             self._diagnostics.add(
                 preprocess_diagnostics.include_unreadable(path, content, included.included_from, is_error)
             )
+        elif limit := self._size_with(content, included).exceeded_limit:
+            self._diagnostics.add(preprocess_diagnostics.too_much_text(included.included_from, limit))
+            included.paths.clear()
         else:
             self._open(path, content, included.included_from)
 
+    def _size_with(self, content: bytes, included: IncludedFiles) -> Size:
+        """Return the size of all files with this one. A large include also counts its further files, once."""
+        total = self._total + Size.of(content)
+        if total.length < MEASURING_THRESHOLD or included.is_measured:
+            return total
+        included.is_measured = True
+        for path in included.paths:
+            if total.exceeded_limit:
+                break
+            if path not in self._measured:
+                self._measured[path] = Size.of(self.source.read(path))
+            total += self._measured[path]
+        return total
+
     def _open(self, path: str, content: bytes, included_from: Span | None) -> None:
         self.paths.append(path)
+        self._total += Size.of(content)
         directory = join(self.directory, directory_of(path)) or "."
         origin = Origin(path, included_from)
         text = decode(content, origin, self._diagnostics)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 
 from keepalive_py.config.language.lexer import Text
+from keepalive_py.config.preprocess.reading_stack import MAX_NESTING
 
 __all__ = [
     "Definition",
@@ -112,6 +113,27 @@ class Definitions:
 
     def names(self) -> list[str]:
         return [*self._defined, *_PREDEFINED]
+
+    def count_lines(self, name: str) -> int:
+        """Return how many lines a multi-line definition makes, with the definitions that its lines insert.
+
+        Lines with a condition count as one, and so do those that would be nested too deep."""
+        counts: dict[str, int] = {}
+
+        def count(name: str, depth: int) -> int:
+            definition = self._defined.get(name)
+            if definition is None or not definition.is_multiline or depth > MAX_NESTING:
+                return 0
+            if name not in counts:
+                counts[name] = 0  # a definition that uses itself inserts nothing
+                lines = (line for line in definition.lines if "@" not in line and "=" not in line)
+                inner = (
+                    found["braced"] or found["bare"] for found in filter(None, map(_REFERENCE.search, lines))
+                )
+                counts[name] = len(definition.lines) + sum(count(each, depth + 1) for each in inner)
+            return counts[name]
+
+        return count(name, 0)
 
     def expand_value(self, text: str, directory: str) -> str:
         """`text` with the references to one-line values resolved."""

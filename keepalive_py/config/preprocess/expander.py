@@ -69,6 +69,7 @@ class Expander:
         self._physical_lines = physical_lines
         self._diagnostics = diagnostics
         self.expanded_lines = 0
+        self._next_estimate = DRY_RUN_THRESHOLD  # `expanded_lines` at which definitions are measured again
         self._reported: set[Span] = set()
 
     def expand(self, text: Text, physical: PhysicalLine) -> Text | None:
@@ -111,12 +112,20 @@ class Expander:
             self.expanded_lines += prod(level.weight for level in self._stack.expansions)
         else:
             self.expanded_lines += 1
-        if self.expanded_lines > MAX_EXPANDED_LINES:
+        if self.expanded_lines > MAX_EXPANDED_LINES or self._is_in_huge_definition():
             self._report_too_many_lines(text, expanded.physical)
             return None
         for name, value in row_variables:
             self._definitions.set(name, value)
         return text
+
+    def _is_in_huge_definition(self) -> bool:
+        """Look now and then whether the outermost open definition alone will exceed the limit."""
+        if self.expanded_lines < self._next_estimate:
+            return False
+        self._next_estimate = self.expanded_lines + DRY_RUN_THRESHOLD
+        name = next((level.name for level in self._stack.expansions if level.name), "")
+        return self._definitions.count_lines(name) > MAX_EXPANDED_LINES
 
     def _report_too_many_lines(self, text: Text, physical: PhysicalLine) -> None:
         self._diagnostics.add(preprocess_diagnostics.too_many_lines(physical.whole(text), MAX_EXPANDED_LINES))

@@ -30,7 +30,7 @@ from functools import lru_cache
 from itertools import islice
 from operator import itemgetter
 
-from keepalive_py.config.language.diagnostics import Diagnostics
+from keepalive_py.config.language.diagnostics import Diagnostics, Span
 from keepalive_py.config.language.lexer import (
     PLAIN,
     PhysicalLine,
@@ -51,7 +51,7 @@ from keepalive_py.config.preprocess.definitions import Definition, Definitions, 
 from keepalive_py.config.preprocess.expander import Expander
 from keepalive_py.config.preprocess.includes import IncludeCheck, IncludeLevel, parse_include
 from keepalive_py.config.preprocess.physical_lines import PhysicalLines
-from keepalive_py.config.preprocess.reading_stack import IncludedFiles, OpenFile, ReadingStack
+from keepalive_py.config.preprocess.reading_stack import ExpandedLines, IncludedFiles, OpenFile, ReadingStack
 
 __all__ = [
     "IncludeCheck",
@@ -158,6 +158,18 @@ class LineReader:
         top = self._stack[-1]
         assert isinstance(top, OpenFile)
         next(islice(top.lines, count, count), None)  # the `consume` recipe of itertools
+
+    def abandon(self, span: Span, with_file: bool) -> bool:
+        """Drop the rest of the expansion that has produced the line at `span`. For any other line, drop the
+        rest of its file if `with_file` is set. Return whether anything was dropped."""
+        if not self._stack or self._stack.file.origin is not span.origin:
+            return False
+        if isinstance(self._stack[-1], ExpandedLines):
+            self._stack.abandon_line()
+            return True
+        if with_file:
+            self._stack.file.abandon()
+        return with_file
 
     def _read_file(self, file: OpenFile) -> Iterator[LogicalLine]:
         """Read to the end of the file, or until an include or an expansion is pushed onto the stack."""

@@ -129,7 +129,7 @@ class PhysicalLines:
         file.broken += weight
         self._broken_in_all_files += weight
         if file.broken >= MAX_BROKEN_LINES:
-            self._diagnostics.add(preprocess_diagnostics.not_text(file.physical.span(1, 1)))
+            self._diagnostics.add(preprocess_diagnostics.not_text(file.physical.span(1, 1), MAX_BROKEN_LINES))
             file.abandon()
             self._stack.abandon_line()  # drops the pending expansions and includes of this line
         if self._broken_in_all_files >= MAX_BROKEN_LINES_TOTAL:

@@ -11,6 +11,7 @@ status.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity, Span
 from keepalive_py.config.language.source import SourceProblem
@@ -83,8 +84,9 @@ def misleading_character(subject: Span, name: str) -> Diagnostic:
     return _warning("misleading-character", f"{name} is read as a part of the word", subject, "", note)
 
 
-def not_text(subject: Span) -> Diagnostic:
-    return _error("not-text", "too many broken lines; the rest of this file is not read", subject)
+def not_text(subject: Span, limit: int) -> Diagnostic:
+    summary = f"too many broken lines (the limit is {limit}); the rest of this file is not read"
+    return _error("not-text", summary, subject)
 
 
 def unterminated_quote(subject: Span) -> Diagnostic:
@@ -257,6 +259,17 @@ def include_loop(path: str, subject: Span | None, chain: list[str]) -> Diagnosti
 
 def too_deep(subject: Span | None, limit: int) -> Diagnostic:
     return _error("too-deep", f"more than {limit} includes and definitions in each other", subject)
+
+
+def main_file_too_long(path: str, limit: str) -> Diagnostic:
+    return replace(unreadable_main_file(path, SourceProblem.TOO_LARGE), summary=f"{path}: more than {limit}")
+
+
+def too_much_text(subject: Span | None, limit: str) -> Diagnostic:
+    summary = f"the files have more than {limit} in all; the rest of this include is not read"
+    return _error(
+        "too-much-text", summary, subject, "", "include fewer files, or write addresses as prefixes"
+    )
 
 
 def too_many_files(subject: Span | None, limit: int) -> Diagnostic:

@@ -6,6 +6,7 @@ The explicit stack replaces recursion, so no configuration can overflow the inte
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
@@ -76,9 +77,10 @@ class OpenFile:
 class IncludedFiles:
     """Files of an include that are not read yet."""
 
-    paths: Iterator[str]
+    paths: deque[str]
     checks: IncludeCheck  # which problems of these files are errors
     included_from: Span
+    is_measured: bool = False  # whether `paths` are known to fit into the limits of all files
 
 
 @dataclass(slots=True)

@@ -7,7 +7,9 @@ import pytest
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.web.regex import MAX_SIZE, UnusablePattern, compile_pattern, expanded_size
 from keepalive_py.config.build import load
+from keepalive_py.config.language.foreign_text import MAX_UNUSABLE_LINES
 from keepalive_py.config.language.source import Documents
+from keepalive_py.config.preprocess.config_files import MAX_TOTAL_LINES
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.control.http.tokens import BadTokens, read_tokens
 
@@ -87,3 +89,83 @@ def test_sequences_are_counted_before_a_line_is_made(texts):
 @pytest.mark.slow
 def test_sequences_of_other_nodes_do_not_count():
     assert codes("~SEQ(a,21000) @other x\n" + "@other ~SEQ(a,700000) x\n" * 3) == []
+
+
+def service(address):
+    return f"virtual_server {address} 80 {{\nlb_kind NAT\nprotocol TCP\nreal_server 10.0.0.1 80 {{\n}}\n}}\n"
+
+
+def mistakes(result):
+    """Return how many diagnostics there were, also those that are not listed."""
+    return sum(each.omitted_count or 1 for each in result.diagnostics)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "texts",
+    [
+        ["include /1\n", "Jan 5 03:42:15 lb1 sshd[7]: Accepted publickey\n" * 50_000],
+        ["include /1\n", '{"level": "info"}\n' * 50_000],
+        ["deny_address_group bad {\ninclude /1\n}\n", "address,country\n" * 50_000],
+        ["virtual_server_group g {\n~SEQ(n,1,254254) 10.0.0.$n 80\n}\n"],
+        ["virtual_server 192.0.2.9 80 {\n~SEQ(n,1,254254) real_server 10.0.0.$n 80 { weight 1 }\n}\n"],
+    ],
+    ids=["log", "json", "table", "addresses", "servers"],
+)
+def test_text_that_is_no_configuration_is_given_up_and_the_rest_runs(texts):
+    result = loaded(texts[0] + service("192.0.2.1"), *texts[1:])
+
+    (refusal,) = (each for each in result.diagnostics if each.code == "not-text")
+    assert f"{MAX_UNUSABLE_LINES} unusable lines" in refusal.summary
+    assert mistakes(result) < MAX_UNUSABLE_LINES + 10
+    assert str(result.config.virtual_servers[-1].endpoint) == "192.0.2.1:80"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "middle",
+    [
+        "unknown\n" * 6000,
+        "deny_address_group bad {\n" + "10.0.0.1 ; listed\n" * 6000 + "}\n",
+        "virtual_server 192.0.2.9 80 {\n~SEQ(n,1,6000) real_server 10.0.0.1 $n { unknown 1 }\n}\n",
+    ],
+    ids=["keywords", "entries", "each-server"],
+)
+def test_a_configuration_is_read_to_its_end_however_many_mistakes_it_has(middle):
+    result = loaded(service("192.0.2.1") + middle + service("192.0.2.2"))
+
+    assert "not-text" not in [each.code for each in result.diagnostics]
+    assert str(result.config.virtual_servers[-1].endpoint) == "192.0.2.2:80"
+
+
+@pytest.mark.slow
+def test_definitions_that_double_are_refused_long_before_their_end():
+    doubling = "".join(f"$A{n + 1}=\\\n$A{n} \\\n$A{n}\n" for n in range(40))
+    result = loaded(f"$A0=\\\nrouter_id a \\\nrouter_id a\n{doubling}global_defs {{\n$A40\n}}\n$A1\n")
+
+    # The last line is still expanded, so the lines of all definitions are not used up.
+    assert [each.code for each in result.diagnostics][:2] == ["too-many-lines", "unknown-keyword"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("line", "count", "limit"),
+    [("11.0.0.1\n", 1_000_000, "4000000 lines"), ("#" * 999 + "\n", 60_000, "256 MiB")],
+)
+def test_files_that_are_too_large_together_are_refused_before_one_is_parsed(line, count, limit):
+    part = line.encode() * count
+    result = loaded("deny_address_group bad {\ninclude /[1-5]\n}\n" + service("192.0.2.1"), *[part] * 5)
+
+    assert result.files == ("/0",)
+    assert [each.code for each in result.diagnostics if limit in each.summary] == [
+        "too-much-text",
+        "incomplete-list",
+    ]
+    assert len(result.config.virtual_servers) == 1
+
+
+def test_a_main_file_with_too_many_lines_runs_nothing():
+    result = loaded("\n" * (MAX_TOTAL_LINES + 1))
+
+    assert (result.config, result.exit_status) == (None, 4)
+    assert result.diagnostics[0].summary == "/0: more than 4000000 lines"
