@@ -9,10 +9,10 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
-import threading
 from functools import cache
 
 from keepalive_py.system.syscalls import syscall
+from keepalive_py.system.threads import start_thread
 
 __all__ = ["has_pidfd", "open_end"]
 
@@ -36,14 +36,12 @@ def has_pidfd() -> bool:
 
 def _open_pipe(pid: int) -> int:
     reader, writer = os.pipe()
-    # A daemon thread: a child that does not end must not keep this process from ending.
-    waiter = threading.Thread(target=_close_at_end, args=(pid, writer), name=f"end of {pid}", daemon=True)
     try:
-        waiter.start()
-    except RuntimeError:  # no more threads
+        start_thread(lambda: _close_at_end(pid, writer), f"end of {pid}")
+    except OSError:
         os.close(reader)
         os.close(writer)
-        raise OSError(errno.EAGAIN, os.strerror(errno.EAGAIN)) from None
+        raise
     return reader
 
 

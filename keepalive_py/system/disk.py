@@ -36,6 +36,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 from keepalive_py.problem import Problem
+from keepalive_py.system.threads import start_thread
 
 if TYPE_CHECKING:
     from keepalive_py.system.conditions import Condition
@@ -455,8 +456,8 @@ def _stalled_jobs() -> dict[str, Job[Any]]:
 
 def _start_thread(target: Callable[[], None], name: str) -> bool:
     try:
-        threading.Thread(target=target, name=name, daemon=True).start()
-    except (RuntimeError, MemoryError):
+        start_thread(target, name)
+    except (OSError, MemoryError):
         return False
     return True
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import socket
-import threading
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from keepalive_py.system import log, registry
 from keepalive_py.system.interruption import PROCESS_END
+from keepalive_py.system.threads import require_memory, start_thread
 
 RETRY_INTERVAL: Final = 0.05  # s
 RESTART_PAUSE: Final = 1.0  # s
@@ -89,6 +88,11 @@ class LookupLoop(asyncio.SelectorEventLoop):
         with PROCESS_END.active():
             await super().shutdown_default_executor(*timeout)
 
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+        """Raise MemoryError if the pool might hang while it starts a thread."""
+        require_memory()
+        return super().run_in_executor(executor, func, *args)
+
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         future: asyncio.Future[Any] = self.create_future()
 
@@ -110,8 +114,5 @@ class LookupLoop(asyncio.SelectorEventLoop):
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self.call_soon_threadsafe(finish, addresses, failure)
 
-        try:
-            threading.Thread(target=look_up, name="lookup", daemon=True).start()
-        except RuntimeError as error:  # no more threads are possible
-            raise OSError(errno.EAGAIN, str(error)) from None
+        start_thread(look_up, "lookup")
         return await future
