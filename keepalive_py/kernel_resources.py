@@ -352,6 +352,8 @@ LABELS: Final = range(32, 128)  # conntrack labels: the expiry and the timestamp
 LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication
 CONNECTION_LOG_GROUPS: Final = range(4792, 4800)  # each `sessions --follow` takes the first free one
 QUEUES: Final = range(47840, 47856)  # the relay takes the first free one
+# Groups of interfaces. To delete many VMACs at once, VRRP moves them into the first one that has no member.
+DELETION_GROUPS: Final = range(1_800_000_000, 1_800_001_000)
 # The tc priority of our eBPF filters. They run after filters that ask to be first, and before filters with
 # the default priority of 49152.
 TC_PRIORITY: Final = 49

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from keepalive_py.kernel_resources import DELETION_GROUPS
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
@@ -78,3 +80,25 @@ def test_a_vmac_returns_with_its_interface(master: KeepalivePy) -> None:
     wait_state(master, "FAULT")
     node.ip(*INTERFACE)
     eventually(has_address, within=60, what=master.tail)
+
+
+def test_a_stop_deletes_many_vmacs_at_once_and_no_other_interface(master):
+    node = master.namespace
+    node.ip(f"link add other link eth0 group {DELETION_GROUPS[0]} type macvlan")
+
+    def count_addresses():
+        return node.output(["ip", "address"]).count("inet 10.0.1.")
+
+    master.stop()
+    with master.config.open("w") as file:
+        for number in range(1, 256):
+            instance = CONFIG.replace("id 17", f"id {number}\nuse_vmac").replace("web", f"v{number}")
+            file.write(instance.replace("10.0.0.100", f"10.0.1.{number}"))
+    master.start()
+    eventually(lambda: count_addresses() == 255, within=120, what=master.tail)
+
+    assert master.stop() == 0
+
+    links = json.loads(node.output(["ip", "-json", "link"]))
+    assert sorted(link["ifname"] for link in links) == ["eth0", "eth1", "lo", "other"]
+    assert not [line for line in master.lines() if "is silent" in line]

@@ -80,7 +80,13 @@ def page():
 def test_the_manual_shows_the_declaration():
     text = PAGE.read_text()
     assert text == page(), f"run python {Path(__file__).relative_to(ROOT)}"
-    for numbers in (ours.LABELS, ours.LOG_GROUPS, ours.CONNECTION_LOG_GROUPS, ours.QUEUES):
+    for numbers in (
+        ours.LABELS,
+        ours.LOG_GROUPS,
+        ours.CONNECTION_LOG_GROUPS,
+        ours.QUEUES,
+        ours.DELETION_GROUPS,
+    ):
         assert f"| {numbers[0]} to {numbers[-1]} |" in text
     assert f"| {ours.PROXIED:#x} |" in text
     assert f"| bit {ours.MARK_BIT}," in text

@@ -15,6 +15,7 @@ are not delayed. Everything that blocks (links, routes, nftables, files) runs in
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import json
 import struct
@@ -27,9 +28,12 @@ from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.codecs.netlink import NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST
 from keepalive_py.kernel.codecs.rtnetlink import (
+    RTM_GETLINK,
     AddressChange,
     AddressEntry,
     AddressOptions,
+    LinkEntry,
+    decode_link,
     encode_change,
     encode_ipvlan,
 )
@@ -42,8 +46,9 @@ from keepalive_py.kernel.interface_table import (
     InterfaceTable,
     address_key_of,
 )
-from keepalive_py.kernel.links import Rtnetlink, execute_messages, iproute
+from keepalive_py.kernel.links import Rtnetlink, dump_messages, execute_messages, iproute
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
+from keepalive_py.kernel_resources import DELETION_GROUPS
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.vrrp.actions import InterfaceSettings
@@ -57,6 +62,7 @@ from keepalive_py.vrrp.interface.virtual_links import LinkChanges, VirtualLink
 from keepalive_py.vrrp.interface.wanted import VRRP_MARK, Claims, Filters, WantedAddress
 
 BATCH: Final = 16  # addresses of one turn of the event loop; the kernel needs up to 0.1 ms for each
+MAX_SINGLE_DELETIONS: Final = 8  # of links; the kernel waits some 50 ms for each request that deletes any
 MAX_DELAY: Final = 0.1  # s by which changes of links may be noticed later while many addresses are added
 RTMGRP_IPV4_ROUTE: Final = 0x40  # linux/rtnetlink.h
 RTMGRP_IPV4_RULE: Final = 0x80
@@ -309,6 +315,9 @@ class LinuxKernel:
 
     def _change_links(self, changes: LinkChanges) -> dict[str, int]:
         """Execute the changes in the thread. Return the first errno of each link that has one."""
+        if len(changes.deleted) > MAX_SINGLE_DELETIONS:
+            _delete_together(changes.deleted)
+        # A link that is gone is no error, so this also finishes what `_delete_together` has left.
         results = {entry.name: _change_link("del", index=entry.ifindex) for entry in changes.deleted}
         for link, base in changes.created:
             results[link.name] = _create_link(link, base)
@@ -346,6 +355,19 @@ def _create_link(link: VirtualLink, base: int) -> int:
     with NetlinkSocket(NETLINK_ROUTE) as channel:
         request = encode_ipvlan(link.name, base, link.group, IPVLAN_FLAGS[link.mode])
         return execute_messages(channel, [request]).get(0, 0)
+
+
+def _delete_together(links: Sequence[LinkEntry]) -> None:
+    """Move links into a group that no other link has, and delete that group. Errors are ignored."""
+    with contextlib.suppress(KeepaliveError, OSError, StopIteration):
+        with NetlinkSocket(NETLINK_ROUTE) as channel:
+            entries = (decode_link(message.payload) for message in dump_messages(channel, RTM_GETLINK))
+            used = {entry.group for entry in entries if entry}
+        group = next(number for number in DELETION_GROUPS if number not in used)
+        with iproute("delete links") as route:
+            for link in links:
+                route.link("set", index=link.ifindex, group=group)
+            route.link("del", group=group)
 
 
 def _change_link(command: str, **options: Any) -> int:
