@@ -95,9 +95,11 @@ class _Query:
             cause = ERROR_CODES.get(code, Cause.SERVFAIL)
             raise LookupFailed(cause, f"{server} answers {dns.rcode.to_text(code)}")
         kind = self.message.question[0].rdtype
-        answer = message.resolve_chaining().answer
+        chain = message.resolve_chaining()
+        answer = chain.answer
         if answer is None:
-            raise LookupFailed(Cause.EMPTY, f"{server} has no {kind.name} record")
+            alias = f" for the CNAME's target {chain.canonical_name}" if chain.cnames else ""
+            raise LookupFailed(Cause.EMPTY, f"{server} has no {kind.name} record{alias}")
         if kind is not RdataType.SRV:
             return _Reply(frozenset(Record(parse_address(record.address)) for record in answer))
         srv_records = [_SrvRecord(srv.target, srv.port, srv.priority, srv.weight) for srv in answer]

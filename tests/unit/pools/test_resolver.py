@@ -237,3 +237,10 @@ async def test_the_name_servers_of_the_host_follow_their_file_and_outlast_it(tmp
         assert str((await servers.get())[0]) == f"{address}:53"
     path.unlink()
     assert str((await servers.get())[0]) == "10.0.0.2:53"
+
+
+async def test_an_alias_into_another_zone_is_named(resolver, server):
+    server.zone = [f"{NAME}. 30 CNAME web.other.example.", "web.other.example. 30 TXT none"]
+
+    with pytest.raises(LookupFailed, match=r"no A record for the CNAME's target web\.other\.example"):
+        await resolver.look_up(question(server))
