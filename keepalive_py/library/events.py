@@ -20,7 +20,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Event", "EventKind", "EventStream", "event_from"]
 
-STREAM_TIMEOUT: Final = 60.0  # seconds; the daemon sends a comment every 15 s
+STREAM_TIMEOUT: Final = (
+    12.0  # seconds of silence until the stream is opened again; the daemon writes every 4 s
+)
 RETRY_INTERVAL: Final = 0.5  # seconds until the next attempt to open a broken stream
 
 # The daemon's kinds, and the two that only the library has.

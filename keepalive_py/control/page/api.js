@@ -3,7 +3,7 @@
 
 const RESPONSE_TIMEOUT = 15000; // ms
 const CHANGE_TIMEOUT = 30000; // ms; a drain waits up to 25 s for another node to take over
-const MAX_SILENCE = 35000; // ms; the daemon writes to a quiet stream every 15 s
+const MAX_SILENCE = 12000; // ms; the daemon writes to a quiet stream every 4 s
 const MAX_PAUSE = 4000; // ms until the stream is opened again
 const STORAGE_KEY = "keepalive_py token";
 

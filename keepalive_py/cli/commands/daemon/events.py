@@ -32,7 +32,7 @@ BAD_KINDS = (
     "_withdrawn",
     "not_announced",
 )
-STREAM_TIMEOUT = 60.0  # seconds; the daemon sends a comment every 15 s
+STREAM_TIMEOUT = 60.0  # seconds; the daemon sends a comment every few seconds
 RETRY_INTERVAL = 1.0  # seconds until the next attempt to open a broken stream
 
 Row = dict[str, Any]
