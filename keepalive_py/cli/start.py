@@ -96,6 +96,22 @@ def report_until_restart(path: str, error: Exception, text: str, *, is_error: bo
     Condition().report(problem, text, is_error=is_error)
 
 
+class FirstConfig:
+    """The configuration of the start, on its way to the daemon.
+
+    The steps of the start return only at the daemon's end. A variable of theirs would keep this configuration
+    in memory after a reload has replaced it.
+    """
+
+    def __init__(self, loaded: LoadedConfig) -> None:
+        self.loaded = loaded
+
+    def take(self) -> LoadedConfig:
+        loaded = self.loaded
+        del self.loaded
+        return loaded
+
+
 def read_and_run(options: Options, words: Sequence[str], starter: Starter | None) -> int:
     """Read the configuration, log what is wrong with it, and run the daemon if that is possible."""
     log.info(f"Starting {title()}")
@@ -126,8 +142,10 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     open_logs(options, loaded.settings)
     for note in loaded.remarks:
         log.event(note)
+    first = FirstConfig(loaded)
+    del loaded
     try:
-        status = enter_namespace(options, loaded, starter)
+        status = enter_namespace(options, first, starter)
     except AlreadyRunning:
         log.info("daemon is already running")
         tell_terminal(options, starter, EXIT_OK, "daemon is already running")
@@ -179,30 +197,30 @@ def reject(options: Options, loaded: LoadedConfig) -> int:
     return status
 
 
-def enter_namespace(options: Options, loaded: LoadedConfig, starter: Starter | None) -> int:
-    name = options.namespace or loaded.settings.net_namespace
+def enter_namespace(options: Options, first: FirstConfig, starter: Starter | None) -> int:
+    name = options.namespace or first.loaded.settings.net_namespace
     if name:
         try:
             namespaces.enter(name)
         except OSError as error:
             log.event(f"Unable to set network namespace {name} - exiting: {error.strerror}", is_error=True)
             return EXIT_FATAL
-    return lock_and_run(options, loaded, paths(options, loaded.settings), starter)
+    return lock_and_run(options, first, paths(options, first.loaded.settings), starter)
 
 
-def lock_and_run(options: Options, loaded: LoadedConfig, files: Paths, starter: Starter | None) -> int:
+def lock_and_run(options: Options, first: FirstConfig, files: Paths, starter: Starter | None) -> int:
     """Lock the pid files, go into the background, and run the daemon. Remove the pid files at the end.
 
     keepalived has a pid file for its main process and one for its checkers. Here both name this process.
     """
-    managers = other_managers(options, loaded)
+    managers = other_managers(options, first.loaded)
     # Other programs are refused before the pid files are locked, and another keepalive-py only afterwards.
     # So a second start with the same pid file ends with AlreadyRunning, as in keepalived, not as a conflict.
     refuse_second_manager(managers, ignores_ours=True)
     pid_files: list[PidFile] = []
     try:
         pid_paths = [files.pid]
-        if loaded.config is not None and has_checkers(loaded.config):
+        if first.loaded.config is not None and has_checkers(first.loaded.config):
             pid_paths.append(files.checkers_pid)
         for path in dict.fromkeys(pid_paths):
             pid_files.append(PidFile(path))
@@ -215,9 +233,7 @@ def lock_and_run(options: Options, loaded: LoadedConfig, files: Paths, starter: 
             # On a terminal, the starter waits for `finish`, so that it can show why a start has failed. Only
             # a balancer calls `finish` after a good start, through `ProcessSettings`.
             starter.detach(awaits_result=os.isatty(2) and options.role == "balancer")
-        return run_daemon(
-            options, loaded, files, lambda: add_pid_file(pid_files, files.checkers_pid), starter
-        )
+        return run_daemon(options, first, files, lambda: add_pid_file(pid_files, files.checkers_pid), starter)
     except (AlreadyRunning, ConflictError):
         raise
     except PermissionError as error:
@@ -306,7 +322,7 @@ def with_free_control_socket(options: Options, files: Paths) -> Paths:
 
 def run_daemon(
     options: Options,
-    loaded: LoadedConfig,
+    first: FirstConfig,
     files: Paths,
     add_checkers_pid: Callable[[], None],
     starter: Starter | None = None,
@@ -321,10 +337,10 @@ def run_daemon(
     process.raise_descriptor_limit(log.event, process.DAEMON_DESCRIPTORS)
     late_imports.make_cache_directories()
     this_process = process.OwnProcess(options, log.event)
-    this_process.apply(loaded.settings)
+    this_process.apply(first.loaded.settings)
     # `first_steps` may have forked a process for VRRP, which waits. Let it go on, or end it if unneeded.
-    if loaded.config is not None and loaded.config.vrrp_instances:
-        forked.confirm(options.namespace or loaded.settings.net_namespace or "")
+    if first.loaded.config is not None and first.loaded.config.vrrp_instances:
+        forked.confirm(options.namespace or first.loaded.settings.net_namespace or "")
     else:
         forked.dismiss()
     process_settings = ProcessSettings(
@@ -332,7 +348,7 @@ def run_daemon(
     )
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            status = runner.run(run_until_stopped(options, loaded, files, process_settings))
+            status = runner.run(run_until_stopped(options, first, files, process_settings))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
             # Undo the configured process settings. The new program would take what it inherits for the
@@ -347,12 +363,12 @@ def run_daemon(
 
 
 async def run_until_stopped(
-    options: Options, loaded: LoadedConfig, files: Paths, process_settings: ProcessSettings
+    options: Options, first: FirstConfig, files: Paths, process_settings: ProcessSettings
 ) -> int:
     if options.role == "realserver":
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
-        return await RealServer(options, loaded, ServiceNotifier.take_over()).run()
+        return await RealServer(options, first.loaded, ServiceNotifier.take_over()).run()
     # No automatic collection until `DaemonRuntime` enables it after its start. The imports are frozen below.
     gc.disable()
     # Imported only now, so that it runs in parallel with the imports of the VRRP process.
@@ -361,5 +377,5 @@ async def run_until_stopped(
     gc.collect()
     gc.freeze()
     return await DaemonRuntime(
-        options, loaded, files, ServiceNotifier.take_over(), process_settings=process_settings
+        options, first.take(), files, ServiceNotifier.take_over(), process_settings=process_settings
     ).run()

@@ -115,6 +115,16 @@ class HealthStore:
         """
         self.mark_dirty(services, CONFIRMATION_DELAY * len(self._services()))
 
+    def forget_removed(self) -> None:
+        """Let go of the services that a reload has removed. On a busy node the next write is far away."""
+        present = set(self._services())
+        self._dirty &= present
+        if self._task is None or self._task.done():  # a write that has begun must stay complete
+            self._keep_encoded(present)
+
+    def _keep_encoded(self, present: set[ServiceState]) -> None:
+        self._encoded = {service: text for service, text in self._encoded.items() if service in present}
+
     def _schedule(self, delay: float) -> None:
         """Write after `delay` seconds, unless a write is due earlier or in progress."""
         loop = asyncio.get_running_loop()
@@ -139,6 +149,7 @@ class HealthStore:
 
     def _on_written(self, _task: asyncio.Task[None]) -> None:
         if self._running:
+            self.forget_removed()  # a reload may have come during the write
             self._schedule(max(self._pace.pause, self._delay) if self._dirty else MAX_WRITE_INTERVAL)
 
     async def write(self) -> None:
@@ -179,8 +190,7 @@ class HealthStore:
                 wall = time.time()
         # A removed service leaves a stale entry in the cache.
         if len(self._encoded) != len(services):
-            present = set(services)
-            self._encoded = {service: text for service, text in self._encoded.items() if service in present}
+            self._keep_encoded(set(services))
 
     async def close(self) -> None:
         """Save everything once more, for the next process."""

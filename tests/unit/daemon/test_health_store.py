@@ -125,3 +125,15 @@ async def test_a_reload_forgets_what_is_gone(start: Start, tmp_path: Path) -> No
     await rig.balancer.health_store.write()
     found = json.loads((tmp_path / health_store.FILE.name).read_bytes())
     assert [service["name"] for service in found["services"]] == ["[10.0.0.1]:tcp:80 TCP INET"]
+
+
+async def test_removed_services_are_not_kept_until_the_next_write(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(health_store, "WRITE_DELAY", 600.0)
+    rig = await start(virtual_server(A, B), state=str(tmp_path))
+    store = rig.balancer.health_store
+    await store.write()
+    await rig.fails(B)
+
+    await rig.reload(config_of(virtual_server(C).replace("10.0.0.1", "10.0.0.2")))
+
+    assert {*store._dirty, *store._encoded} == set(rig.balancer.services)
