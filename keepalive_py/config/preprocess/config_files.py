@@ -26,7 +26,7 @@ MAX_FILES = 10_000
 # Of all files together. A hundred thousand real servers, or an access list of a million, take a quarter.
 MAX_TOTAL_BYTES = 256 << 20
 MAX_TOTAL_LINES = 4_000_000
-# Beyond so many bytes, the files of an include are measured before the next is parsed, which takes far longer.
+# Beyond so many bytes, the files of an include are measured first: parsing takes far longer.
 MEASURING_THRESHOLD = 2 << 20
 
 
