@@ -191,7 +191,10 @@ class BfdInstance:
 
     name: str
     neighbor: Address = keyword(
-        "neighbor_ip", IpAddress(), aliases=("neighbour_ip",), doc="Address of the neighbor."
+        "neighbor_ip",
+        IpAddress(),
+        aliases=("neighbour_ip",),
+        doc="Address of the neighbor. No keyword names an interface, so with several, use no link-local one.",
     )
     source: Address | None = keyword("source_ip", IpAddress(), default=None, doc="Local address.")
     min_rx: float = keyword(

@@ -4,6 +4,8 @@ import inspect
 import re
 from pathlib import Path
 
+from limits_table import limits
+
 from keepalive_py.config import event_kinds
 from keepalive_py.control.metrics import FAMILIES
 from keepalive_py.control.resources import RESOURCES
@@ -45,7 +47,7 @@ def metrics():
 
 
 def filled(page):
-    for table in (routes, events, metrics):
+    for table in (routes, events, metrics, limits):
         start = f"<!-- table: {table.__name__} -->\n"
         before, _, rest = page.partition(start)
         page = before + start + "\n".join(table()).strip() + "\n\n" + rest[rest.index("<!-- end -->") :]
