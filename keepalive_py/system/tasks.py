@@ -88,10 +88,10 @@ class LookupLoop(asyncio.SelectorEventLoop):
         with PROCESS_END.active():
             await super().shutdown_default_executor(*timeout)
 
-    def run_in_executor(self, *args: Any, **options: Any) -> asyncio.Future[Any]:
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> Any:  # type: ignore[override]
         """Raise MemoryError if the pool might hang while it starts a thread."""
         require_memory()
-        return super().run_in_executor(*args, **options)
+        return super().run_in_executor(executor, func, *args)
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         future: asyncio.Future[Any] = self.create_future()
