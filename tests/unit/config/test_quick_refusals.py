@@ -5,6 +5,10 @@ import subprocess
 
 import pytest
 
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.build import load
+from keepalive_py.config.language.source import Documents
+from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.lab.daemons import installed_program
 
 SERVICE = "virtual_server {} {{\nlb_kind NAT\nprotocol TCP\nreal_server 10.0.0.1 80 {{\n{}\n}}\n}}\n"
@@ -68,3 +72,10 @@ def test_the_limit_is_named(tmp_path, case):
     messages = [line.partition("]: ")[2] for line in (result.stdout + result.stderr).splitlines()]
     assert result.returncode >= 0
     assert any(limit in message for message in messages), result.stderr[-2000:]
+
+
+def test_a_list_whose_entries_all_get_a_warning_is_read_to_its_end():
+    entries = "".join(f"11.{n >> 8}.{n & 255}.1/24\n" for n in range(6000))
+    files = Documents({"main.conf": b"deny_address_group a {\ninclude list\n}\n", "list": entries.encode()})
+    loaded = load("main.conf", files, ReadOptions(), REGISTRY)
+    assert len(loaded.config.deny_lists["a"].entries) == 6000
