@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import Final
 
 from keepalive_py.announcer.new_services import NewServices
-from keepalive_py.system.stored import Format, Json, renamed
+from keepalive_py.system.stored import Format, Json, renamed, typed
 
 
 def _rename_fields(status: Json) -> Json:
@@ -19,6 +20,28 @@ def _rename_fields(status: Json) -> Json:
 
 
 STATUS_FILE: Final = Format("status.json", 2, {1: _rename_fields})
+
+
+@dataclass(frozen=True, slots=True)
+class Stop:
+    """A stop that has left addresses announced, with what `left_addresses` needs to lower their routes."""
+
+    stopped_at: float  # tells one stop from the next
+    interface: str
+    drain_interface: str  # "" if the routing daemon cannot lower routes
+    delete_before_add: bool
+
+
+def parse_stop(status: Json) -> Stop | None:
+    stop = status.get("stop")
+    if stop is None:
+        return None
+    return Stop(
+        stop["stopped_at"],
+        typed(stop["interface"], str),
+        typed(stop["drain_interface"], str),
+        typed(stop["delete_before_add"], bool),
+    )
 
 
 def parse_history(status: Json) -> tuple[NewServices, set[str]]:

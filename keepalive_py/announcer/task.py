@@ -35,7 +35,7 @@ from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import route_of
 from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
 from keepalive_py.announcer.service_status import ServiceSource
-from keepalive_py.announcer.status_file import STATUS_FILE, parse_history
+from keepalive_py.announcer.status_file import STATUS_FILE, Stop, parse_history
 from keepalive_py.announcer.uplink_monitor import UplinkMonitor
 from keepalive_py.announcer.vip_addresses import DriftHandler, VipAddresses
 from keepalive_py.announcer.vip_states import VipStates
@@ -89,6 +89,7 @@ class AnnouncerTask:
     ) -> None:
         self.block = block
         self.status: dict[str, Any] = {}
+        self._stop: Stop | None = None  # set by `release`, if the addresses stay only for a restart
         self.reporter = reporter
         self.drains = node.drains
         self._node = node
@@ -99,9 +100,9 @@ class AnnouncerTask:
             block, reporter, source.clock, lambda: self.vips.announcement, self.wake, open_client
         )
         client = self.routing.client
-        delete_before_add = client is not None and client.delete_before_add
+        self._delete_before_add = client is not None and client.delete_before_add
         self.addresses = VipAddresses(
-            kernel, block, reporter, drift, source.clock, delete_before_add=delete_before_add
+            kernel, block, reporter, drift, source.clock, delete_before_add=self._delete_before_add
         )
         self._probe = NetworkProbe(ask_host, on_change=self.wake)
         self._clock = source.clock
@@ -163,6 +164,12 @@ class AnnouncerTask:
         self.reporter.condition.forget()
         self._listener.close()
         self._kernel.close()
+
+    @property
+    def has_recorded_stop(self) -> bool:
+        """Whether `close` has saved a `Stop`. Without that record, a stop would be taken for a crash."""
+        write = self._status_write
+        return self._stop is not None and write is not None and write.is_done and write.error is None
 
     def needs_restart(self, block: BgpAnnouncer) -> bool:
         return any(getattr(block, name) != getattr(self.block, name) for name in FIXED_KEYWORDS)
@@ -247,6 +254,9 @@ class AnnouncerTask:
         """Withdraw the routes that should not stay announced after the daemon has stopped."""
         if not self.keeps_announcing(keep_table):
             await self.withdraw_except(())
+        elif self.block.on_stop is OnStop.AS_TABLE and self.vips.any_visible(self.vips.policies):
+            lowered_on = self.block.drain_interface if self.routing.settings.lowers_preference else ""
+            self._stop = Stop(time.time(), self.block.interface, lowered_on, self._delete_before_add)
         before = self.vips.announcement
         self.vips.stop(keep_table=keep_table)  # may take the local routes out of the announcement
         if before.has_local_routes and not self.vips.announcement.has_local_routes:
@@ -336,6 +346,8 @@ class AnnouncerTask:
             **self.routing.status(),
             "events": list(self.reporter.latest),
         }
+        if self._stop is not None and not running:
+            self.status["stop"] = asdict(self._stop)
         # The file is written in the background, so a slow disk delays the announcer only for a moment. The
         # result of the previous write is collected here, and a failed write is repeated.
         write = self._status_write

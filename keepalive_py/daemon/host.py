@@ -8,10 +8,12 @@ tests/unit/testing/test_closed.py fails.
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from keepalive_py.announcer.left_addresses import start_withdrawal
 from keepalive_py.announcer.network_probe import host_answers
 from keepalive_py.announcer.routing import open_client
 from keepalive_py.announcer.routing.client import RoutingDaemonClient
@@ -77,6 +79,9 @@ class Host(BasicHost):
             marks=FwmarkSettings.of(config.global_defs),
             state=state,
         )
+
+    async def start_withdrawal(self, state_directory: str, *, under_systemd: bool) -> None:
+        await asyncio.to_thread(start_withdrawal, state_directory, under_systemd=under_systemd)
 
     def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
         return Probes(engine, REGISTRY, on_verdict)

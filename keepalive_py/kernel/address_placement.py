@@ -120,6 +120,7 @@ class AddressPlacement(Generic[P]):
     - `interfaces`: the name of the interface for each position.
     - `mark`: the tag (IFA_PROTO) with which the kernel stores our addresses.
     - `kept_down`: the interfaces that must be down. All others must be up.
+    - `tells_neighbours`: whether to send gratuitous ARP and neighbour advertisements, which need CAP_NET_RAW.
     - `adoptable`: pairs of address and interface that are treated as ours, whoever added them. The caller
       assigns this attribute.
 
@@ -136,6 +137,7 @@ class AddressPlacement(Generic[P]):
         mark: wire.Mark = wire.VIRTUAL,
         gap: bool = False,
         kept_down: Collection[str] = (),
+        tells_neighbours: bool = True,
     ) -> None:
         self.kernel = kernel
         self.ownership = ownership
@@ -143,6 +145,7 @@ class AddressPlacement(Generic[P]):
         self.mark = mark
         self.gap = gap
         self.kept_down = kept_down
+        self.tells_neighbours = tells_neighbours
         self.adoptable: Collection[NamedPlace] = ()
         self.reading = Reading()  # replaced by each `_read`, and so by `found`, `place` and `give_back`
         self.last: dict[Address, P] = {}  # `wanted` of the previous call of `place`
@@ -223,7 +226,8 @@ class AddressPlacement(Generic[P]):
         still_adopted = [(address, name) for address, name in adopted if address in wanted or address in ours]
         self._save_ownership(lambda: self.ownership.replace_all(self.reading.added, still_adopted), outcome)
         self.last = dict(wanted)
-        self._tell_neighbours(ours, outcome)
+        if self.tells_neighbours:
+            self._tell_neighbours(ours, outcome)
         return outcome
 
     def _deprecate(self, wanted: Collection[Address], ifindexes: Mapping[str, int]) -> None:

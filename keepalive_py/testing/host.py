@@ -234,6 +234,9 @@ class SimulatedHost(Host):
             ),
         )
 
+    async def start_withdrawal(self, state_directory: str, *, under_systemd: bool) -> None:
+        """Start no process: the simulated addresses stay."""
+
     def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
         if self._mock_scripts is not None:
             return ProbesWithMockScripts(engine, on_verdict, self._mock_scripts)

@@ -69,7 +69,8 @@ class Lab:
             link(self.node, name, self.node, f"{name}-end")
         text = rendered(CONFIG, kind) + ("ip route 0.0.0.0/0 10.1.1.1\n" if kind == "frr" else "")
         self.daemon = PROCESSES[kind](self.node, directory, text)
-        self.client = client_class(kind)(PROCESSES[kind].location(directory))
+        self.location = PROCESSES[kind].location(directory)
+        self.client = client_class(kind)(self.location)
 
     def routes(self, number, *names):
         """Return these attributes of each route of a switch."""

@@ -398,8 +398,9 @@ class BgpAnnouncer:
         Choice({choice.value: choice for choice in OnStop}),
         default=OnStop.AS_TABLE,
         doc="Whether the addresses stay announced after the daemon stops. `withdraw` withdraws them, `keep` "
-        "keeps them, and `as_table` keeps them only if the IPVS table is kept too (`-I`, "
-        "`--dont-release-ipvs`).",
+        "keeps them, and `as_table` keeps them only if the IPVS table is kept too (`-I`). Unless a daemon "
+        "starts within 10 s, `as_table` then makes them the last resort, or withdraws them if the routing "
+        "daemon cannot lower routes.",
     )
     modules: tuple[str, ...] = keyword(
         "require_module",
