@@ -11,8 +11,8 @@ The decision has four stages:
 3. The tier, which is the group of servers that gets new connections. In order of preference: the primaries,
    the backups, the failed primaries that were kept, and the sorry server.
 4. The weight. An override's weight takes precedence. Otherwise it is the configured weight as changed by
-   dynamic checks, reduced during a slow start. A server that a reload has added gets its weight only
-   when it has been checked, unless no other server serves.
+   dynamic checks, reduced during a slow start. A server that a reload has added, or that returns from an
+   override, gets its weight only when it has been checked, unless no other server serves.
 
 A weight of 0 leaves a server in the kernel's table with its connections; a weight of None removes it. For
 example, for a TCP server with `weight 5`:
@@ -90,8 +90,8 @@ class Decision(NamedTuple):
     scaled_weights: list[int | None] | None = None
 
 
-def decide(service: ServiceState) -> Decision:
-    """Return the whole pool."""
+def decide(service: ServiceState, factor: int = 0) -> Decision:
+    """Return the whole pool. `factor` is that of `scale`, if other virtual servers share the IPVS service."""
     tier = tier_of(service)
     vs = service.vs
     weights: list[int | None] = []
@@ -105,6 +105,9 @@ def decide(service: ServiceState) -> Decision:
         if not weight:  # 0 or None: the server gets no new connections
             diverts |= server.override is not None and state is not State.DISABLED
             ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
+            if server.awaited and server.returns_from:  # its clients are treated as during the override
+                diverts |= server.returns_from is not Action.DISABLE
+                ends_persistence |= server.returns_from is Action.DRAIN
         if weight == 0:  # still in the table, so persistent clients would keep coming
             # A finishing server is a failed member of a dynamic pool that keeps its connections.
             is_finishing = server.finishing_since is not None
@@ -116,7 +119,7 @@ def decide(service: ServiceState) -> Decision:
             else:
                 keeps_persistence = True
     diverts |= ends_persistence or ejects
-    factor = scale.factor_of(service)
+    factor = factor or scale.factor_of(service)
     scaled = scale.scaled(service, weights, factor) if factor > 1 else None
     return Decision(
         weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence, factor, scaled
@@ -150,7 +153,8 @@ def state_and_weight(service: ServiceState, server: ServerState, tier: Tier) -> 
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
     if weight and server.awaited and service.has_proven_server(is_backup=server.rs.is_backup):
-        return State.WAITING, None
+        # A server that an override has left in the table stays there, with its connections.
+        state, weight = State.WAITING, 0 if server.returns_from in (Action.DRAIN, Action.WEIGHT) else None
     # `removes_idle` marks a persistent service on DPVS, which would drop the new connections of a server's
     # clients while that server has weight 0.
     if weight == 0 and service.removes_idle:

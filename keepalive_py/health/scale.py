@@ -17,18 +17,22 @@ FINE_ENOUGH: Final = 10  # from this weight on, each step of a slow start has an
 MAX_SCALED: Final = 32767  # the largest weight that every dataplane takes
 
 
-def factor_of(service: ServiceState) -> int:
-    """Return the factor of the service's weights; 1 if they need none."""
-    vs = service.vs
-    if vs.scheduler not in SCALED_SCHEDULERS:
+def factor_of(*services: ServiceState) -> int:
+    """Return the factor of the weights of virtual servers that share an IPVS service; 1 if they need none."""
+    if any(service.vs.scheduler not in SCALED_SCHEDULERS for service in services):
         return 1
-    if not vs.slow_start and not any(checker.config.KIND == "AGENT_CHECK" for checker in service.checkers()):
+    if not any(map(_reduces_weights, services)):
         return 1
-    servers = [server for server in service.servers if not server.rs.is_from_table]
+    servers = [server for service in services for server in service.servers if not server.rs.is_from_table]
     if not any(0 < server.rs.weight < FINE_ENOUGH for server in servers):
         return 1
     largest = max(max(server.rs.weight, server.permitted_weight) for server in servers)
     return max(1, min(FULL, MAX_SCALED // largest))
+
+
+def _reduces_weights(service: ServiceState) -> bool:
+    kinds = (checker.config.KIND for checker in service.checkers())
+    return bool(service.vs.slow_start) or "AGENT_CHECK" in kinds
 
 
 def scaled(service: ServiceState, weights: Sequence[int | None], factor: int) -> list[int | None]:

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT as MAX_WEIGHT
 from keepalive_py.config.model import GroupMember, RealServer, VirtualServer
 from keepalive_py.health.checker_state import CheckerState
-from keepalive_py.health.override import Override, permitted_weight
+from keepalive_py.health.override import Action, Override, permitted_weight
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Address
 
@@ -79,6 +79,7 @@ class ServerState:
     - `ejection`: set while the server is out because its clients fail.
 
     - `awaited`: the checks without whose next result the server gets no clients while others serve.
+    - `returns_from`: the action of the override whose end has caused that wait; None for a new server.
 
     For members of dynamic pools:
 
@@ -105,6 +106,7 @@ class ServerState:
         "penalty",
         "penalty_at",
         "ramp_since",
+        "returns_from",
         "rs",
         "service",
         "share",
@@ -119,6 +121,7 @@ class ServerState:
         self.rs = rs
         self.checkers: tuple[CheckerState, ...] = ()
         self.awaited: tuple[CheckerState, ...] = ()
+        self.returns_from: Action | None = None
         self.failed = 0
         self.weight = rs.weight
         self.since = now

@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 
+import pytest
 from lab.chain import SERVERS, VIP, ask, service
 
 from keepalive_py.lab.waiting import eventually
@@ -64,13 +65,13 @@ def test_a_server_that_a_reload_adds_gets_clients_only_if_it_works(chain):
     eventually(lambda: clients(chain, 2)[SECOND], within=20, what=chain.daemon.tail)
 
 
-def test_a_server_that_has_died_during_its_drain_is_checked_at_once(chain):
-    check = "TCP_CHECK {\nretry 0\nwarmup 0\n}"
-    chain.run(service(4, 80, "delay_loop 3600", weights=PAIR, method="NAT", each=check))
-    eventually(
-        lambda: "\n".join(chain.daemon.lines()).count("success") >= 2, within=20, what=chain.daemon.tail
-    )
-    chain.ctl("drain", SERVERS[SECOND][4])
+@pytest.mark.parametrize(("out", "back"), [("drain", "undrain"), ("disable", "enable")])
+def test_a_server_that_returns_gets_clients_only_if_it_works(chain, out, back):
+    chain.run(rarely_checked(PAIR))
+    chain.ctl(out, SERVERS[SECOND][4])
+    chain.ctl(back, SERVERS[SECOND][4])
+    assert clients(chain, 10) == {FIRST: 5, SECOND: 5}
+    chain.ctl(out, SERVERS[SECOND][4])
     chain.stop_server(SECOND)
-    chain.ctl("undrain", SERVERS[SECOND][4])
-    eventually(lambda: "Removing service" in chain.daemon.tail(), within=20, what=chain.daemon.tail)
+    chain.ctl(back, SERVERS[SECOND][4])
+    assert clients(chain, 10) == {FIRST: 10}

@@ -22,6 +22,7 @@ from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.decision import Decision, decide
 from keepalive_py.health.override import Override
+from keepalive_py.health.scale import factor_of
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import desired, removes_idle_servers, sharing, slots
@@ -106,16 +107,21 @@ class DesiredTable:
             yield self._compute(batch, withheld)
 
     def _compute(self, indexes: list[int], withheld: Collection[ServiceKey]) -> Table:
+        groups = {self._sharers_by_index[index] for index in indexes}
+        factors = {group: factor_of(*(self._services[index] for index in group)) for group in groups}
         return desired(
             self._running.config,
-            [self._decide(self._services[index], withheld) for index in indexes],
+            [
+                self._decide(self._services[index], withheld, factors[self._sharers_by_index[index]])
+                for index in indexes
+            ],
             only=indexes,
             holds=self._dataplane.service_options,  # the options that the dataplane supports
             marks=self.fwmarks,
             dataplane=self._dataplane.name,
         )
 
-    def _decide(self, service: ServiceState, withheld: Collection[ServiceKey]) -> Decision:
+    def _decide(self, service: ServiceState, withheld: Collection[ServiceKey], factor: int) -> Decision:
         """Return the servers and weights of a service.
 
         This has side effects: it updates two flags of the service, reports a pool that overrides have
@@ -125,7 +131,7 @@ class DesiredTable:
         # `decide` reads both flags. `closed` leaves out all servers, and `removes_idle` those with weight 0.
         service.closed = any(slot.service.key in withheld for slot in vs_slots)
         service.removes_idle = removes_idle_servers(service.vs, self._dataplane.name)
-        decision = decide(service)
+        decision = decide(service, factor)
         self._overrides.report_empty_pool(service)
         self._expiry.before_change(service, decision)
         return decision

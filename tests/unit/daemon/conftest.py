@@ -11,8 +11,15 @@ from daemon_rig import Rig, Start
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.dataplane.memory import MemoryDataplane
+from keepalive_py.health.service_state import ServerState
 from keepalive_py.probing import subscriptions
 from keepalive_py.testing.in_process import InProcessDaemon, InProcessEnvironment, loaded
+
+
+def end_wait_of_return(_: subscriptions.Probes, server: ServerState) -> None:
+    """No check runs in these daemons, so a server that returns from an override would wait for ever."""
+    if server.returns_from:
+        server.set_awaited(())
 
 
 @pytest.fixture
@@ -20,7 +27,7 @@ async def start(
     monkeypatch: pytest.MonkeyPatch, tmp_path_factory: pytest.TempPathFactory
 ) -> AsyncIterator[Start]:
     monkeypatch.setattr(subscriptions, "START_DELAY", 1e6)
-    monkeypatch.setattr(subscriptions.Probes, "check_now", lambda *_: None)
+    monkeypatch.setattr(subscriptions.Probes, "check_now", end_wait_of_return)
     rigs: list[Rig] = []
 
     async def started(

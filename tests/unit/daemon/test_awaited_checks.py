@@ -1,4 +1,6 @@
-"""When a server that a reload has added gets into the table."""
+"""When a server that a reload has added, or that returns from an override, gets clients."""
+
+import pytest
 
 from keepalive_py.health.verdict import Passed
 
@@ -64,3 +66,22 @@ async def test_a_server_that_moves_to_another_definition_of_its_service_stays(mo
     lb = await start(mock_daemon, monkeypatch, config(1, 2) + config(3))
     assert await lb.reload(config(1) + config(2, 3))
     assert await serving(lb) == {A, B, C}
+
+
+@pytest.mark.parametrize(("action", "waiting"), [("drain", {B: 0}), ("disable", {})])
+async def test_a_server_that_returns_stays_as_it_was_until_its_check(
+    mock_daemon, monkeypatch, action, waiting
+):
+    lb = await start(mock_daemon, monkeypatch, config(1, 2))
+    await getattr(lb, action)(B)
+    await lb.enable(B)
+    assert list((await lb.table()).values()) == [{A: 1, **waiting}]
+    await answer(lb, B, Passed())
+    assert list((await lb.table()).values()) == [{A: 1, B: 1}]
+
+
+async def test_the_only_server_returns_at_once(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1))
+    await lb.drain(A)
+    await lb.undrain(A)
+    assert list((await lb.table()).values()) == [{A: 1}]

@@ -34,3 +34,17 @@ async def test_the_percentage_of_an_agent_outlasts_a_restart(start):
     await lb.stop()
     await lb.start()
     assert await weights(lb) == {1: 10, 2: 100}
+
+
+async def test_all_definitions_of_a_service_have_one_scale(mock_daemon):
+    def definition(number, lines=""):
+        server = f"real_server 10.0.0.{number} 80 {{\n}}"
+        return (
+            f"virtual_server 192.0.2.1 80 {{\nprotocol TCP\nlb_kind NAT\nlb_algo wrr\n{lines}\n{server}\n}}\n"
+        )
+
+    lb = await mock_daemon(definition(1, "slow_start 5") + definition(2))
+    await lb.advance(6)
+    assert list((await lb.table()).values()) == [{"10.0.0.1:80": 100, "10.0.0.2:80": 100}]
+    assert await lb.reload(definition(1) + definition(2))
+    assert list((await lb.table()).values()) == [{"10.0.0.1:80": 1, "10.0.0.2:80": 1}]
