@@ -4,6 +4,9 @@ The `rule` says how many services of an address must work for the address to sta
 site, the address should stay announced while any port works. With several sites, the address should be
 withdrawn when one port fails, so that its clients move to another site. The daemon cannot know which case
 applies, so it only shows a note. Any `rule` in `bgp_announcer` removes the note, even `rule auto`.
+
+With session replication and a rendered file of the routing daemon, the default suits both cases: it lowers
+the route instead of withdrawing it, and the connections that move go on. So there is no note then.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ from collections import Counter
 from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.net import Address
 from keepalive_py.problem import Problem, Severity, merged
@@ -28,8 +32,11 @@ REMEDY: Final = (
 def rule_requests(config: Config) -> list[Problem]:
     """Return a list with one merged note for all addresses that lack a rule, or an empty list."""
     notes = []
+    replicates = session_replication_of(config.extensions) is not None
     for block in config.extensions.get("bgp_announcer", ()):
-        if isinstance(block, BgpAnnouncer) and not block.has_rule:
+        if not isinstance(block, BgpAnnouncer) or block.has_rule:
+            continue
+        if not (replicates and block.describes_routing_daemon):
             for address in _shared_addresses(config, block):
                 notes.append(Problem("rule_not_chosen", WHAT, f"VIP {address}", "", REMEDY, Severity.NOTE))
     return merged(notes)

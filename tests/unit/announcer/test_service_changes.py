@@ -5,8 +5,10 @@ import io
 import pytest
 
 from keepalive_py.cli.config_test import report
+from keepalive_py.config.missing_rule import rule_requests
 from keepalive_py.daemon.balancer import health_store
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import read
 from keepalive_py.daemon.reload.reload_checks import new_warnings
 from keepalive_py.problem import Severity
 
@@ -177,3 +179,12 @@ async def test_an_address_that_the_host_adds_at_its_boot_waits_for_the_checks(
     await lb.start()
     assert await state_after(lb, 0.1) == expected
     assert await state_after(lb, 45) == "announced"
+
+
+@pytest.mark.parametrize(("lines", "asks"), [(RENDERED, False), ("", True)])
+def test_replication_needs_no_rule_if_routes_can_be_lowered(tmp_path, lines, asks):
+    members = "member 10.0.1.2\nmember 10.0.1.3\ncertificate /c.pem\nkey /c.key"
+    blocks = announcer().replace(RENDERED, lines) + f"session_replication {{\n{members}\n}}\n"
+    file = tmp_path / "keepalived.conf"
+    file.write_text(blocks + service(80) + service(443))
+    assert bool(rule_requests(read(Options(config_file=str(file))).config)) == asks
