@@ -31,6 +31,7 @@ class Inheritance(NamedTuple):
     side: tuple[NewLine, ...] = ()
     got: tuple[str, ...] = ()
     obstacles: tuple[str, ...] = ()
+    has_check: bool = False
 
 
 class _NotCopyable(Exception):
@@ -48,6 +49,7 @@ def inherit(
     main: list[NewLine] = []
     side: list[NewLine] = []
     got, obstacles = [], []
+    has_check = False
     for entry in filter(wants, model.lines):
         assert entry.parent is not None
         try:
@@ -59,7 +61,8 @@ def inherit(
             last = last._replace(text=last.text + MARK)
         (main if entry.parent is model.server else side).extend([*lines, last])
         got.append(_description(entry))
-    return Inheritance(tuple(main), tuple(side), tuple(got), tuple(obstacles))
+        has_check |= entry.keyword in KINDS
+    return Inheritance(tuple(main), tuple(side), tuple(got), tuple(obstacles), has_check)
 
 
 def _description(entry: Entry) -> str:

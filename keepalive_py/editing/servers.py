@@ -81,6 +81,7 @@ __all__ = [
 
 # What a new server takes from its pool: all that the others share, only their port and checks, or nothing.
 Following = Literal["all", "checks", "nothing"]
+NO_SHARED_CHECK = "the other servers share none that can be copied"
 
 
 class Addition(NamedTuple):
@@ -215,8 +216,13 @@ def _plan_in_pool(node: Node, server: str, service: str, settings: Settings, fol
         others = {*unshared, *(line.keyword for line in model.lines)} - KINDS - FOR_CHECKS - given
         differing = sorted({*differing, *others})
     obstacles = list(inherited.obstacles)
-    if is_second_port and pool.has_checks and not has_own_check:
-        obstacles.append("the service has its address already, so it gets no check")
+    if pool.has_checks and not (having or has_own_check or inherited.has_check):
+        why = (
+            "the service has its address already"
+            if is_second_port
+            else next(iter(obstacles), NO_SHARED_CHECK)
+        )
+        raise _unchecked(endpoint, why, pool)
     advice = f"to copy another server, remove this one and add it with `--like {pool.example}`"
     host_names = pool.own_host_names(model.endpoint)
     ports = sorted(pool.ports)
@@ -237,6 +243,14 @@ def _plan_in_pool(node: Node, server: str, service: str, settings: Settings, fol
 
     _remark_on(node, service, str(endpoint), remarks)
     return Addition(having or blocks[-1], endpoint, inherited=inherited, neighbour=model.server)
+
+
+def _unchecked(new: Endpoint, why: str, pool: Pool) -> EditError:
+    """Refuse a server without a check beside others that have one: it would get clients even while dead."""
+    return EditError(
+        f"{new} would get no check, because {why}: add it with `add-server --like {pool.example}`, give it a "
+        "check with `--set`, or none with `--set TCP_CHECK off`"
+    )
 
 
 def _like_the_others(
@@ -550,6 +564,8 @@ def _add_like_model(node: Node, service: str, servers: Sequence[str], kept: Coll
                 f"{layout.position(model.server.line.span)}: {inherited.obstacles[0]}: "
                 f"first add the new server with `add-server {server} --like {_exact_name(model.endpoint)}`"
             )
+        if not inherited.has_check and not KINDS.isdisjoint(model.differing):
+            raise _unchecked(endpoint, NO_SHARED_CHECK, pool)
         gets_port = bool(endpoint.port and not parse_name(server).port)
         remarks = partial(_of_listed_server, model, inherited, pool.own_host_names(model.endpoint), gets_port)
         node.apply(list(_insert_new(layout, block, endpoint, inherited, model.server)))
