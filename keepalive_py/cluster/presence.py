@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 from keepalive_py.cluster.decisions.pacing import MAX_CREDIT, is_urgent, next_credit
-from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull
+from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, EtcdFull
 from keepalive_py.system import log
 from keepalive_py.system.stored import Format
 
@@ -20,6 +20,8 @@ LEASE_TIME: Final = 10.0  # seconds without a sign of life after which a node is
 RENEW_INTERVAL: Final = 3.0  # seconds
 TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
 MIN_INTERVAL: Final = 0.5  # seconds between two versions of the key
+SIGN_TIMEOUT: Final = 2 * RENEW_INTERVAL  # seconds
+SIGN_POLL_INTERVAL: Final = 0.2  # seconds
 
 
 class Presence:
@@ -120,6 +122,27 @@ class Presence:
         self.is_full = False
         self._written_at = asyncio.get_running_loop().time()
         return state
+
+    async def silent_nodes(self) -> list[str]:
+        """Wait until each other node has renewed its lease, and return those that have not in time.
+
+        A key outlasts its node by up to LEASE_TIME, after a crash or a stop that has not reached etcd. Only a
+        renewal shows that the node has run since this call. Raises EtcdError.
+        """
+        items = (await self._client.read(NODES)).items
+        leases = {
+            key.removeprefix(NODES): item.lease
+            for key, item in items.items()
+            if key != NODES + self.node and item.lease != NO_LEASE
+        }
+        time_left = {name: await self._client.time_left(lease) for name, lease in leases.items()}
+        loop = asyncio.get_running_loop()
+        deadline = loop.time() + SIGN_TIMEOUT
+        while time_left and loop.time() < deadline:
+            await asyncio.sleep(SIGN_POLL_INTERVAL)
+            now_left = {name: await self._client.time_left(leases[name]) for name in time_left}
+            time_left = {name: left for name, left in now_left.items() if left <= time_left[name]}
+        return sorted(time_left)
 
     async def withdraw(self) -> None:
         """Remove this node at once. Raises EtcdError."""

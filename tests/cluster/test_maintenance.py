@@ -136,6 +136,15 @@ async def test_the_last_node_that_announces_an_address_stays(
     assert await first.ctl("drain", "--node") == 0
 
 
+async def test_a_node_that_has_stopped_without_telling_etcd_keeps_the_others_in(nodes, capsys):
+    first, second = [await nodes.start(name, SERVERS + ANNOUNCER) for name in ("lvs1", "lvs2")]
+    await until(lambda: "lvs2" in first.membership.status()["nodes"])
+    second.membership.begin_outage = AsyncMock(side_effect=TimeoutError)  # as beside a hung member
+    await nodes.stop("lvs2")
+    assert await first.ctl("cluster", "may-stop") == 1
+    assert "no sign of life from lvs2" in capsys.readouterr().err
+
+
 async def test_a_forgotten_node_loses_the_lock(nodes):
     first, second = [await nodes.start(name, SERVERS + ANNOUNCER) for name in ("lvs1", "lvs2")]
     await until(lambda: "lvs1" in second.membership.status()["nodes"])
