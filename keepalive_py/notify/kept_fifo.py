@@ -40,7 +40,15 @@ from keepalive_py.system.tasks import start_task
 READ_TIME: Final = 2.0  # s from the last write until the FIFO is examined
 STABLE_TIME: Final = 5.0  # s after which a script that was started again counts as running
 HANDLING_TIME: Final = 1.0  # s that a script gets for the last line before a reload ends it
-END_TIME: Final = 1.0  # s from SIGTERM to SIGKILL at a reload, as in keepalived
+END_TIME: Final = 1.0  # s from SIGTERM to SIGKILL at a reload or stop
+
+
+async def _kill_unless_ended(reader: Running | None, has_ended: asyncio.Event) -> None:
+    if reader is not None:
+        try:
+            await asyncio.wait_for(has_ended.wait(), END_TIME)
+        except TimeoutError:
+            reader.kill(signal.SIGKILL)
 
 
 def _has_running_subshell(script: Script, path: str) -> bool:
@@ -107,11 +115,7 @@ class KeptFifo:
             if self.fifo is not None:
                 self._held[:0] = self.fifo.take_unread()
             self._close_fifo()  # The script gets SIGTERM, and a reader that it has left the end of the file.
-            if reader is not None:
-                try:
-                    await asyncio.wait_for(has_ended.wait(), END_TIME)
-                except TimeoutError:
-                    reader.kill(signal.SIGKILL)
+            await _kill_unless_ended(reader, has_ended)
         finally:
             self._restart = None
         self.repair(is_vetted=True)
@@ -264,6 +268,12 @@ class KeptFifo:
         if self.fifo is not None:
             disk.start(self._path, self.fifo.close).wait()
             self.fifo = None
+
+    async def end(self) -> None:
+        """Close the FIFO, and kill a script that ignores SIGTERM. It would outlive the daemon."""
+        reader, has_ended = self._reader, self._reader_has_ended
+        self.close()
+        await _kill_unless_ended(reader, has_ended)
 
     def close(self) -> None:
         if self._restart is not None:

@@ -141,8 +141,7 @@ class Notifier(Component):
             self.mailer.close(STOP_TIMEOUT),
             *(fifo.wait_for_reader(STOP_TIMEOUT) for fifo in self.fifos.values()),
         )
-        for settings in list(self.fifos):
-            self.fifos.pop(settings).close()
+        await asyncio.gather(*(self.fifos.pop(settings).end() for settings in list(self.fifos)))
 
     def _write_to_fifos(self, event: Event) -> None:
         if not self.fifos:

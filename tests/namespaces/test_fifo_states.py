@@ -1,6 +1,7 @@
 """The states that a notify FIFO's script gets after a reload."""
 
 import contextlib
+from pathlib import Path
 
 from lab.chain import Chain
 
@@ -22,3 +23,15 @@ def test_a_script_that_was_replaced_learns_that_the_node_is_master(tmp_path):
             eventually(
                 lambda lines=lines: '"V" MASTER' in lines.read_text(), within=20, what=chain.daemon.tail
             )
+
+
+def test_a_script_that_ignores_sigterm_does_not_outlive_a_stop(tmp_path):
+    (tmp_path / "reader").touch(0o700)
+    (tmp_path / "reader").write_text("#!/bin/sh\ntrap '' TERM\necho $$ >$1\nexec sleep 60 <$2\n")
+    pid = tmp_path / "pid"
+    pid.touch()
+    with contextlib.closing(Chain(tmp_path, "nftables")) as chain:
+        chain.run(CONFIG.replace("HOME", str(tmp_path)).replace("NAME", pid.name))
+        process = Path("/proc", eventually(pid.read_text, within=20, what=chain.daemon.tail).strip())
+        chain.daemon.stop()
+        eventually(lambda: not (process / "cwd").exists(), within=20, what="the end of the script")
