@@ -10,7 +10,10 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.stored_data import owner_of
+from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.options import STATE_VARIABLE, state_path
+from keepalive_py.system.state_directory import StateDirectory
 
 __all__ = ["load_with_default_state"]
 
@@ -27,10 +30,20 @@ def load_with_default_state(options: Options) -> LoadedConfig:
         loaded = load_at_start(options)
         files = loaded.instead_of or loaded
         # The files can choose another pid file, and a generation of other files is another daemon's.
-        if _has_default_pid_file(options, files.settings) and files.capture.main == loaded.capture.main:
+        is_ours = _has_default_pid_file(options, files.settings) and files.capture.main == loaded.capture.main
+        if is_ours and not _is_in_use(options):
             return loaded
         del os.environ[STATE_VARIABLE]
     return load_at_start(options)
+
+
+def _is_in_use(options: Options) -> bool:
+    """Tell whether another daemon runs that has named the directory, as our unit does with any pid file."""
+    owner = owner_of(StateDirectory(STATE_DIRECTORY, read_only=True))
+    if owner is None or owner.state_directory != STATE_DIRECTORY or not owner.control:
+        return False
+    # With our own socket, it is the previous process of this daemon, which may still be stopping.
+    return owner.control != paths(options, GlobalDefs()).control and find_listener(owner.control) is not None
 
 
 def _has_default_pid_file(options: Options, settings: GlobalDefs) -> bool:

@@ -15,9 +15,10 @@ import shlex
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from functools import partial
-from typing import TYPE_CHECKING, ClassVar, Final, cast
+from typing import ClassVar, Final, cast
 
 from keepalive_py.component import Component
+from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY, BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload import generations
 from keepalive_py.daemon.reload.history import ConfigHistory
@@ -31,13 +32,10 @@ from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
-if TYPE_CHECKING:
-    from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
-
 __all__ = ["Owner", "StoredData", "owner_of"]
 
 MAX_NAMED: Final = 5  # files in a problem
-OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
+OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer, and the default state directory
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +81,8 @@ class StoredData(Component):
         if not self._is_tidy:
             self._is_tidy = True
             await disk.start(self._state.path, partial(remove_drafts, self._state.path)).wait_async()
+            if self._state.path == STATE_DIRECTORY:  # so that no other daemon takes it by default
+                await self._record_owner(self._state.path)
 
     def _retry_later(self) -> None:
         if self._state.unsaved and (self._retries is None or self._retries.done()):
@@ -108,11 +108,12 @@ class StoredData(Component):
         block = cast("BgpAnnouncer", blocks[0]) if blocks else None
         if block is not None and block.state_directory != self._announcer_directory:
             self._announcer_directory = block.state_directory
-            directory = StateDirectory(block.state_directory)
-            # With `key`, this job replaces an earlier one that still waits.
-            await disk.start(
-                directory.path, partial(self._save_owner, directory), key=OWNER.name
-            ).wait_async()
+            await self._record_owner(block.state_directory)
+
+    async def _record_owner(self, path: str) -> None:
+        directory = StateDirectory(path)
+        # With `key`, this job replaces an earlier one that still waits.
+        await disk.start(directory.path, partial(self._save_owner, directory), key=OWNER.name).wait_async()
 
     def _save_owner(self, directory: StateDirectory) -> None:
         remove_drafts(directory.path)

@@ -55,6 +55,15 @@ def test_a_daemon_with_another_pid_file_saves_nothing(box, options, settings):
     assert box.run("ls /var/lib") == ""
 
 
+def test_the_directory_of_another_running_daemon_is_not_taken(box):
+    box.write("/etc/other.conf", "instance other\n" + SERVICE)
+    control = "/run/keepalive_py/control_other.sock"
+    start(box, "-f /etc/other.conf --state-directory /var/lib/keepalive_py", control)
+    box.run(f"{CTL} disable 192.0.2.11 --control {control}")
+    start(box)
+    assert json.loads(box.run(f"{CTL} overrides --json"))["overrides"] == []
+
+
 def test_a_missing_file_does_not_start_the_generation_of_other_files(box):
     start(box)
     box.wait(SAVED)
