@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from keepalive_py.cli.takeover.baseline import FORCE_HINT
+from keepalive_py.cli.takeover.patterns import failing_patterns
 from keepalive_py.cli.takeover.preparation import Preparation
 from keepalive_py.cli.takeover.programs import (
     BACKUP_SUFFIX,
@@ -65,6 +66,8 @@ def replace(
         step(f"Learning the advertisements of {', '.join(bridge.masters.values())}")
         bridge.learn()
     if is_dry_run:
+        for line in failing_patterns(plan.config) if plan.baseline else ():
+            step(f"  {line}")
         return
     # In the block below, a daemon that starts can tell that a takeover is under way, and systemd does not
     # react to the end of either program. `plan.units` is None if systemd has not started the old program.
