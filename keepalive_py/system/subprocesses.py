@@ -95,8 +95,11 @@ def start(
     group: int | None = None,
     extra_groups: Iterable[int] | None = None,
     nice: int = INHERITED_NICE,
+    output: int = DEVNULL,
 ) -> Process:
-    """Start a script without output. It keeps the daemon's working directory and umask, as with keepalived.
+    """Start a script. It keeps the daemon's working directory and umask, as with keepalived.
+
+    What it prints goes to the descriptor `output`.
 
     The file `argv[0]` is executed, and gets `name`, if there is one, as its own name. Programs such as pidof,
     busybox and the Python of a virtual environment are links, and act by that name.
@@ -107,7 +110,7 @@ def start(
 
     def popen(words: Sequence[str], executable: str) -> Process:
         return subprocess.Popen(
-            words, executable=executable, env=environment, stdout=DEVNULL, stderr=DEVNULL, user=user,
+            words, executable=executable, env=environment, stdout=output, stderr=output, user=user,
             group=group, extra_groups=extra_groups, **CLEAN,
         )  # fmt: skip
 
