@@ -110,7 +110,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     reading_arguments(parser)
     examples(
         parser,
-        "keepalive-ctl render bird >/etc/bird/bird.conf",
+        "keepalive-ctl render bird >/etc/bird/new.conf && mv /etc/bird/{new,bird}.conf",
         "keepalive-ctl render frr --switch tor1 --node 10.0.1.6 --mate 10.0.9.1",
     )
 
