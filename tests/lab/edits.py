@@ -20,7 +20,8 @@ For both kinds:
 - one `Editor` gives the same bytes for several edits as a new one for each.
 
 A refusal must leave the files as they were. In the files of our own generator, which have no mistakes, only a
-value that the syntax cannot hold, or a line of a shared include, may be refused. The output counts refusals.
+value that the syntax cannot hold, a line of a shared include, or a server that would get no check, may be
+refused. The output counts refusals.
 
     python -m lab.edits 2000
 """
@@ -198,6 +199,7 @@ class Edit:
     holds: Callable[[Configuration], bool]
     undo: Callable[[Editor], bool] | None = None
     may_be_refused: bool = False
+    may_lack_check: bool = False  # a new server follows a pool whose checks may differ
 
 
 def choose_edit(configuration: Configuration, rng: random.Random) -> Edit | None:
@@ -254,7 +256,8 @@ def add_server(service, server, rng):
             asks_another = asked & {each.address for each in pool}
             weights = {weight} if weight else {each.weight for each in pool}
             has_weight = len(weights) > 1 or weights <= {0, new.weight}
-            return (is_shared or not kinds) and not asks_another and has_weight
+            has_checks = is_shared if kinds else not any(each.checks for each in others)
+            return has_checks and not asks_another and has_weight
         kinds = [[each.kind for each in one.checks] for one in (new, server)]
         asks_original = any(each.settings.get("connect_ip") == server.address for each in new.checks)
         return new.weight == (weight or server.weight) and kinds[0] == kinds[1] and not asks_original
@@ -272,6 +275,7 @@ def add_server(service, server, rng):
         is_intended,
         holds,
         lambda editor: editor.remove_server(NEW_SERVER),
+        may_lack_check=like is None and any(each.checks for each in service.real_servers),
     )
 
 
@@ -579,7 +583,8 @@ def play(seed: int, directory: Path) -> list[str]:
         fails_test = any(FAILS_TEST in finding.notes for finding in editor.findings())
         editor.save()
     except EditError as error:
-        if kind == "plain" and not edit.may_be_refused:
+        lacks_check = edit.may_lack_check and "would get no check" in str(error)
+        if kind == "plain" and not (edit.may_be_refused or lacks_check):
             raise
         assert snapshot(directory) == before
         return [f"refused: {reason_of(error)}"]

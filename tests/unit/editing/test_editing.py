@@ -316,7 +316,7 @@ def test_a_value_that_the_syntax_cannot_hold_is_refused(text):
         ("is no real server", "remove_server", ("web1",), {}),
         ("is no real server", "add_server", ("10.0.0.3:99999",), {"service": SHOP}),
         ("name the service", "add_server", ("10.0.0.3",), {}),
-        ("family", "add_server", ("fd00::3",), {"service": SHOP}),
+        ("family", "add_server", ("fd00::3",), {"service": SHOP, "settings": {"TCP_CHECK": True}}),
         ("another `weight`", "add_server", ("10.0.0.2:8080",), {"service": SHOP, "settings": {"weight": 1}}),
         ("is no new service", "add_service", ("shop {",), {}),
         ("no virtual_server_group", "add_service", ("group web",), {"like": SHOP}),
@@ -430,7 +430,7 @@ def test_an_include_that_services_of_different_nodes_share():
 
 def test_a_server_is_added_once_if_the_nodes_have_different_last_servers():
     MAIN.write_text(TEXT.replace(SECOND, f"@lb1 {SECOND}"))
-    assert saved("add_server", "10.0.0.3", service=SHOP).count("10.0.0.3") == 1
+    assert saved("add_server", "10.0.0.3", service=SHOP, settings={"TCP_CHECK": False}).count("10.0.0.3") == 1
 
 
 def test_a_node_validates_an_edit_for_the_others():
