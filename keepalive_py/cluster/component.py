@@ -73,9 +73,9 @@ class ClusterComponent(Component):
             return ()
         return (*self.membership.problems(), *self.membership.unreadable_keys())
 
-    async def find_unpublished(self) -> str:
-        """Return the path of the shared file if its text is not published, or else ""."""
-        return "" if self.membership is None else await self.membership.find_unpublished()
+    async def find_unpublished(self) -> set[str]:
+        """Return the paths of the shared files whose texts are not published."""
+        return set() if self.membership is None else await self.membership.find_unpublished()
 
     async def wait_turn(self, check: Callable[[], Awaitable[str]]) -> str:
         """Wait until this node may be upgraded, and return why the upgrade is refused, or "".

@@ -8,9 +8,11 @@ import zlib
 from collections.abc import Mapping
 from typing import Final
 
+from keepalive_py.cluster.bundles import is_bundle
 from keepalive_py.cluster.decisions.turns import Version, digest_of
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Write
 from keepalive_py.cluster.keys import Keys, parse_record
+from keepalive_py.config.language.source import MAX_FILE_BYTES
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.system import log
 from keepalive_py.system.stored import Format, Json
@@ -19,6 +21,11 @@ __all__ = ["Version", "Versions", "digest_of", "pack", "parse_version"]
 
 MAX_VERSIONS: Final = 50  # older ones are deleted
 MAX_SIZE: Final = 1_400_000  # bytes of a compressed text in base64; etcd's --max-request-bytes is 1.5 MiB
+# The `wbits` of zlib. A bundle gets the header of gzip, which release 0.10.0 cannot decompress. So a node of
+# that release waits, and never writes a bundle into its one shared file.
+AS_ZLIB: Final = zlib.MAX_WBITS
+AS_GZIP: Final = zlib.MAX_WBITS | 16
+AS_EITHER: Final = zlib.MAX_WBITS | 32
 # Prefixes of the keys, before the number.
 TEXT: Final = "text/"
 DESCRIPTION: Final = "version/"
@@ -32,12 +39,14 @@ def parse_version(_name: str, value: Json) -> Version:
 
 
 async def pack(content: bytes) -> str:
-    """Compress a file. Raises ApiError if it is too large for etcd."""
-    packed = base64.b64encode(await asyncio.to_thread(zlib.compress, content, 9)).decode()
+    """Compress the content of a version, which is one value in etcd. Raises ApiError if it is too large."""
+    if len(content) > MAX_FILE_BYTES:
+        raise ApiError(413, "too-large", f"the files have more than {MAX_FILE_BYTES >> 20} MiB")
+    header = AS_GZIP if is_bundle(content) else AS_ZLIB
+    packed = base64.b64encode(await asyncio.to_thread(zlib.compress, content, 9, header)).decode()
     if len(packed) > MAX_SIZE:
-        raise ApiError(
-            413, "too-large", f"the file has {len(packed)} bytes after compression, too many for etcd"
-        )
+        what = "the files have" if is_bundle(content) else "the file has"
+        raise ApiError(413, "too-large", f"{what} {len(packed)} bytes after compression, too many for etcd")
     return packed
 
 
@@ -87,13 +96,13 @@ class Versions:
         return sorted(versions, key=lambda version: -version.number)
 
     async def content(self, number: int) -> bytes | None:
-        """Return the file of a version, or None if it is not saved."""
+        """Return the content of a version, or None if it is not saved."""
         name = f"{TEXT}{number:08}"
         item = (await self._client.read(name)).items.get(name)
         if item is None or item.value is None:
             return None
         try:
-            return await asyncio.to_thread(zlib.decompress, base64.b64decode(item.value))
+            return await asyncio.to_thread(zlib.decompress, base64.b64decode(item.value), AS_EITHER)
         except (ValueError, zlib.error):
             log.frequent_event(f"Cluster: the value of {name} is damaged, ignoring it")
             return None

@@ -136,7 +136,7 @@ def _kept_path(path: str, kind: str) -> str:
     return f"{path}.{kind}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(seconds))}.{milliseconds:03}"
 
 
-def make_directory(path: str) -> None:
+def make_directory(path: str, mode: int = DIRECTORY_MODE) -> None:
     """Create a directory and its parents.
 
     The mode is set explicitly, because the daemon's umask would remove the permission to enter them.
@@ -145,7 +145,7 @@ def make_directory(path: str) -> None:
         return
     parent = os.path.dirname(path)
     if parent and not os.path.isdir(parent):
-        make_directory(parent)
+        make_directory(parent, mode)
     with contextlib.suppress(FileExistsError):
         os.mkdir(path)
-        os.chmod(path, DIRECTORY_MODE)
+        os.chmod(path, mode)

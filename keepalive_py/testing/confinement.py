@@ -131,7 +131,7 @@ class Confinement:
         # No member of etcd can be reached, so the start must not wait for one.
         if not any(may_reach_url(self._sandbox, url) for url in block.endpoints):
             block = replace(block, start_timeout=0.0)
-        return self._confine_paths(block, "config_file")
+        return replace(block, config_files=tuple(str(self.path(path)) for path in block.config_files))
 
     def _confine_control(self, block: ControlApi) -> object:
         """Return the block of the control API with a safe address, or None to remove it.

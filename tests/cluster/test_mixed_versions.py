@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import shutil
 import subprocess
 import sys
 from functools import partial
@@ -100,6 +102,46 @@ async def test_each_node_follows_the_other(nodes, etcd, tmp_path):
     finally:
         process.kill()
         process.wait()
+
+
+async def test_a_node_of_the_last_release_never_takes_several_files_for_its_one(nodes, etcd, tmp_path):
+    program = Installation(tmp_path / "venv", LAST_RELEASE).bin / "keepalive-py"
+    words = "-nlG -f main.conf -p p -c c --dataplane memory --control control --state-directory state"
+    files = {name: tmp_path / f"{name}.conf" for name in ("old", "new")}
+    more = {name: f"config_file {file}\nsettle_time 0\n" for name, file in files.items()}
+    for file in files.values():
+        file.write_text(SERVERS)
+    (tmp_path / "main.conf").write_text(f"include {files['old']}\n" + cluster_block(etcd, "old", more["old"]))
+    node = await nodes.start(
+        "upgraded", f"include {files['new']}\n", f"{more['new']}config_file {tmp_path}/t/*\n"
+    )
+    old, new = Client(str(tmp_path / "control")), Client(str(node.directory / "control.sock"))
+
+    @contextlib.contextmanager
+    def old_node():
+        with subprocess.Popen([program, *words.split()], cwd=tmp_path) as process:
+            try:
+                wait(lambda: sorted(new.get("/v1/cluster")["nodes"]), ["old", "upgraded"])
+                yield
+            finally:
+                process.terminate()
+        wait(lambda: sorted(new.get("/v1/cluster")["nodes"]), ["upgraded"])
+
+    def steps():
+        with old_node(), pytest.raises(RequestRejected, match="while old runs release 0.10.0"):
+            new.post("/v1/cluster/versions")
+        new.post("/v1/cluster/versions")
+        wait(lambda: (new.get("/v1/cluster")["newest_version"] or {}).get("is_complete"), True)
+        # As after a downgrade, the old release finds all that this one has saved.
+        shutil.copytree(node.directory / "state", tmp_path / "state", dirs_exist_ok=True)
+        (tmp_path / "state/cluster_version.json").unlink()
+        with old_node():
+            wait(
+                lambda: "version_waits" in [each["kind"] for each in old.get("/v1/status")["problems"]], True
+            )
+        assert files["old"].read_text() == SERVERS
+
+    await asyncio.to_thread(steps)
 
 
 async def test_a_cluster_is_upgraded_node_by_node_and_keeps_its_orders(etcd, tmp_path):

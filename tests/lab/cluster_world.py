@@ -22,7 +22,7 @@ from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
 from keepalive_py.pools.expiries import Health
 from keepalive_py.sources.registered import PoolTexts
-from keepalive_py.system import log, switch_interval
+from keepalive_py.system import file_changes, log, switch_interval
 from keepalive_py.system.saved_pools import read_registered
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
@@ -131,7 +131,9 @@ class World:
             mock.patch.object(follower, "gc_frozen_after", contextlib.nullcontext),
             mock.patch.object(switch_interval, "SLICE_TIME", math.inf),
             mock.patch.multiple(
-                switch, content_of=self.files.__getitem__, replace_content=self.files.__setitem__
+                file_changes,
+                content_of=self.files.__getitem__,
+                replace_content=lambda path, content, **_: self.files.__setitem__(path, content),
             ),
             mock.patch.multiple(
                 log, info=self.note, warning=self.note, frequent_event=self.note, logger=logger,
@@ -167,7 +169,9 @@ class Host:
         return self.daemon.texts[self.path]
 
     def start(self) -> None:
-        block = Cluster(name="web", node=self.name, endpoints=URLS, config_file=self.path, settle_time=0.5)
+        block = Cluster(
+            name="web", node=self.name, endpoints=URLS, config_files=(self.path,), settle_time=0.5
+        )
         self.daemon = ModelDaemon(self, self._world)
         this, files = cast(Any, self), switch.FileSwitch(self.daemon.requests)
         parts = NodeParts(

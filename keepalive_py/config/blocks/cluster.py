@@ -103,11 +103,13 @@ class Cluster:
         default=1,
         doc="Number of other nodes that must announce each virtual address before this node can be drained.",
     )
-    config_file: str = keyword(
+    config_files: tuple[str, ...] = keyword(
         "config_file",
         Text(),
-        default="",
-        doc="File that `keepalive-ctl cluster config put` makes the same on all nodes.",
+        repeated=True,
+        default=(),
+        doc="File that `keepalive-ctl cluster config put` makes the same on all nodes. The path may have "
+        "wildcards, which never match the file with this block.",
     )
     settle_time: float = keyword(
         "settle_time",
@@ -153,10 +155,13 @@ class Cluster:
         values = draft.values
         endpoints = values.get("endpoints", ())
         clear_text_urls = [url for url in endpoints if url.startswith("http:") and not is_loopback(url)]
-        file = values.get("config_file", "")
-        if file and not file.startswith("/"):
-            values["config_file"] = ""
-            draft.report("relative-path", f"`{file}` is not an absolute path: ignored", field="config_file")
+        files = values.get("config_files", ())
+        for file in files:
+            if file and not file.startswith("/"):
+                summary = f"`{file}` is not an absolute path: ignored"
+                draft.report("relative-path", summary, field="config_files")
+        if files:
+            values["config_files"] = [file for file in files if file.startswith("/")]
         if draft.is_second("cluster"):
             draft.refuse("duplicate", "there is already a cluster block: this one is left out")
         elif not endpoints:

@@ -9,12 +9,22 @@ import enum
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from posixpath import normpath
 from typing import Final, Protocol
 
 from keepalive_py.text import encode_text
 
-__all__ = ["MAX_FILE_BYTES", "Documents", "Source", "SourceProblem", "directory_of", "join", "matching_paths"]
+__all__ = [
+    "MAX_FILE_BYTES",
+    "Documents",
+    "Source",
+    "SourceProblem",
+    "directory_of",
+    "join",
+    "matching_paths",
+    "path_matches",
+]
 
 
 MAX_FILE_BYTES: Final = 64 << 20  # bytes of a file; a hundred thousand real servers take a third of it
@@ -72,6 +82,19 @@ def matching_paths(pattern: str, names_in: ListDirectory, exists: Exists) -> lis
     return sorted({path for path in _descend(start, segments, names_in) if path and exists(path)})
 
 
+def path_matches(pattern: str, path: str) -> bool:
+    """Tell whether `pattern` would match a file at `path`. Neither may have needless slashes."""
+    segments, names = pattern.split("/"), path.split("/")
+    return len(segments) == len(names) and "\0" not in path and all(map(_name_matches, segments, names))
+
+
+def _name_matches(segment: str, name: str) -> bool:
+    if not WILDCARD.search(segment):
+        return segment == name
+    is_listed = name not in ("", ".", "..")
+    return is_listed and name in _names_matching("", segment, lambda _: (name,))
+
+
 def _descend(base: str, segments: list[str], names_in: ListDirectory) -> Iterator[str]:
     if not segments:
         yield base
@@ -102,6 +125,7 @@ _SEGMENT_PARTS = re.compile(
 )
 
 
+@lru_cache(maxsize=256)
 def _segment_regex(segment: str) -> str:
     """Translate one segment of a glob pattern into a regular expression.
 

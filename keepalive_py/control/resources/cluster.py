@@ -5,14 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py import shapes
-from keepalive_py.config.redact import redact
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.resources.config import ACCEPT, MAX_DIGITS
 from keepalive_py.control.resources.overrides import BEHALF, author
-from keepalive_py.text import decode_text
 
 VERSION: Final = Field(
     name="version",
@@ -41,6 +39,12 @@ FORCE: Final = Field(
     doc="Publish the file even if it is not based on the newest version, which can overwrite the change of "
     "another operator. With `version`, skip the trial if this version was accepted before.",
 )
+REMOVE_FILES: Final = Field(
+    name="remove_files",
+    type="boolean",
+    default=False,
+    doc="Publish the version even if it removes shared files from the nodes.",
+)
 NODE: Final = Field(name="node", required=True, doc="Name of the node.", example="lvs3")
 
 
@@ -67,9 +71,12 @@ def version_number(call: Call) -> int:
 
 async def content(call: Call) -> Response:
     number = version_number(call)
-    file = decode_text(await call.host.cluster_versions().content(number))
-    # `redact` takes texts by their path. This one text needs no path.
-    return {"version": number, "text": redact({"": file})[""]}
+    return {"version": number, **await call.host.cluster_versions().texts(number)}
+
+
+async def diff(call: Call) -> Response:
+    number = version_number(call)
+    return {"version": number, "diff": await call.host.cluster_versions().diff(number)}
 
 
 async def preview(call: Call) -> Response:
@@ -144,11 +151,22 @@ CLUSTER: Final = (
         method="GET",
         path="/v1/cluster/versions/{version}",
         summary="Return a version of the shared configuration file.",
-        answer="Its text, without secrets.",
+        answer="Its `text`, without secrets. A version of several files also has `files` and `patterns`.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
         handler=content,
         errors=(404, 503),
+    ),
+    Resource(
+        method="GET",
+        path="/v1/cluster/versions/{version}/diff",
+        summary="Compare the shared files of this node with a version.",
+        answer="A unified `diff`, without secrets; empty if they are the same.",
+        role=Role.OPERATOR,
+        scope=Scope.NODE,
+        handler=diff,
+        errors=(404, 503),
+        fresh=True,
     ),
     Resource(
         method="POST",
@@ -157,7 +175,7 @@ CLUSTER: Final = (
         answer="The new version, which the nodes take one after the other.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(VERSION, REASON, AT_ONCE, FORCE, ACCEPT, BEHALF),
+        body=(VERSION, REASON, AT_ONCE, FORCE, ACCEPT, REMOVE_FILES, BEHALF),
         handler=publish,
         errors=(404, 409, 413, 503),
     ),
@@ -176,7 +194,8 @@ CLUSTER: Final = (
         path="/v1/cluster/preview",
         summary="Return the changes that publishing the file of this node would make in the cluster.",
         answer="As /v1/config/preview, but compared with the version that all nodes should run. If there is "
-        "none, or this node cannot load it, `has_base` is false, and it compares with what this node runs.",
+        "none, or this node cannot load it, `has_base` is false, and it compares with what this node runs. "
+        "`removed_files` are the shared files that would go.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
         query=(PREVIEWED,),

@@ -10,12 +10,15 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 from contextlib import AbstractContextManager
+from functools import cache
 
 from keepalive_py.config.language.source import MAX_FILE_BYTES, SourceProblem, matching_paths
 from keepalive_py.daemon.reload.private_files import find_private_file, private_file
 from keepalive_py.sources.files import FileSystem, content_of
+from keepalive_py.sources.paths import absolute_path
+from keepalive_py.sources.shared import SharedTexts, real_paths
 
-__all__ = ["Candidate"]
+__all__ = ["Candidate", "CandidateVersion"]
 
 
 class Candidate(FileSystem):
@@ -54,3 +57,49 @@ class Candidate(FileSystem):
         """Read the copy that `offered` has written. Raises OSError, also if another user has written it."""
         path, _, text = content_of(find_private_file(socket, token), 2 * MAX_FILE_BYTES).partition(b"\0")
         return cls(os.fsdecode(path), text)
+
+
+class CandidateVersion(FileSystem):
+    """The file system as it would be with a version of the cluster's shared files."""
+
+    def __init__(self, shared: SharedTexts) -> None:
+        self._covers = shared.covers
+        self._texts = {target: shared.texts[path] for path, target in real_paths(shared.texts).items()}
+        self._real_directory = cache(os.path.realpath)
+        self._added: dict[str, set[str]] = {}  # the names that a directory would have, by its real path
+        for path in shared.texts:
+            directory, name = os.path.split(path)
+            while name:
+                self._added.setdefault(self._real_directory(directory), set()).add(name)
+                directory, name = os.path.split(directory)
+
+    def _target(self, path: str) -> str:
+        directory, name = os.path.split(path)
+        if "\0" in path:
+            return path
+        return (
+            os.path.realpath(path)
+            if os.path.islink(path)
+            else os.path.join(self._real_directory(directory), name)
+        )
+
+    def replaces(self, path: str) -> bool:
+        target = self._target(path)
+        return target in self._texts or self._covers(absolute_path(path)) or self._covers(target)
+
+    def read(self, path: str) -> bytes | SourceProblem:
+        if self.replaces(path):
+            return self._texts.get(self._target(path), SourceProblem.MISSING)
+        return super().read(path)
+
+    def glob(self, pattern: str) -> list[str]:
+        others = [path for path in super().glob(pattern) if not self.replaces(path)]
+        return sorted({*others, *self.own_matches(pattern)})
+
+    def own_matches(self, pattern: str) -> list[str]:
+        """Return the files of the version that match, whether or not they exist yet."""
+        return matching_paths(pattern, self._with_own_names, lambda path: self._target(path) in self._texts)
+
+    def _with_own_names(self, directory: str) -> Iterable[str]:
+        added = () if "\0" in directory else self._added.get(self._real_directory(directory), ())
+        return {*self._names_in(directory), *added}

@@ -75,7 +75,7 @@ from keepalive_py.system.options import state_path
 
 if TYPE_CHECKING:
     from keepalive_py.config.tools.provenance import SettingSources
-    from keepalive_py.daemon.reload.candidate import Candidate
+    from keepalive_py.daemon.reload.candidate import Candidate, CandidateVersion
 
 EXIT_CONFIG = 2
 EXIT_NO_CONFIG = 6
@@ -198,7 +198,7 @@ def load(
     options: Options,
     capture: ConfigSnapshot | None = None,
     known: KnownBlocks | None = None,
-    candidate: Candidate | None = None,
+    candidate: Candidate | CandidateVersion | None = None,
 ) -> LoadedConfig:
     """Load the files, or the saved configuration `capture`. Mistakes in them become diagnostics.
 
@@ -352,7 +352,7 @@ def source_of(options: Options) -> Source:
     return render_limited(options.template, options.values, node_of(options), state).among(files)
 
 
-def source_with(candidate: Candidate, options: Options) -> Source:
+def source_with(candidate: Candidate | CandidateVersion, options: Options) -> Source:
     """Return the same as `source_of` would after the candidate is installed."""
     present = source_of(options)
     if not isinstance(present, Rendered) or options.template is None:
@@ -360,11 +360,15 @@ def source_with(candidate: Candidate, options: Options) -> Source:
     from keepalive_py.config.language.characters import NotUtf8, clean_text
     from keepalive_py.daemon.reload.rendering import render_limited
 
-    try:
-        texts = {path: clean_text(candidate.text) for path in present.files if candidate.replaces(path)}
-    except NotUtf8 as error:
-        mistake = TemplateError(str(error), candidate.path)
-        return dataclasses.replace(present, error=mistake.diagnostic())
+    texts = {}
+    for path in filter(candidate.replaces, present.files):
+        text = candidate.read(path)
+        if isinstance(text, SourceProblem):
+            return dataclasses.replace(present, error=TemplateError(text.value, path).diagnostic())
+        try:
+            texts[path] = clean_text(text)
+        except NotUtf8 as error:
+            return dataclasses.replace(present, error=TemplateError(str(error), path).diagnostic())
     inputs = TemplateInputs(texts, present.inputs.pools if present.inputs else {})
     return render_limited(options.template, options.values, node_of(options), inputs=inputs).among(candidate)
 

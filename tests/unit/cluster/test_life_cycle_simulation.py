@@ -28,7 +28,7 @@ def test_no_history_has_a_violation(seed):
         (Holds, "load", lambda _: None, "held:"),
         (LifeCycle, "_reasons_of_holds", AsyncMock(return_value=[]), "held:"),
         (reload_checks, "harmful_losses", lambda *_: (), "held:"),
-        (SharedText, "load", lambda _, files: files, "held:"),
+        (SharedText, "load", lambda _, files, **__: files, "held:"),
         (Trials, "_back_up_unpublished_edit", AsyncMock(), "lost:"),
         (Rollout, "_origin_of", lambda *_: VersionOrigin.NEW, "undo:"),
     ],

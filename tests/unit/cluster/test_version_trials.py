@@ -2,12 +2,12 @@
 
 import asyncio
 from pathlib import Path
-from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 import pytest
 
 from keepalive_py.cluster.local_version import LocalVersion
+from keepalive_py.cluster.shared_files import SharedFiles
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import MAX_ATTEMPTS, Trials
 from keepalive_py.cluster.versions import Version
@@ -33,8 +33,8 @@ class Node:
     async def start(self):
         self.local = LocalVersion(StateDirectory(str(self._directory)), "web")
         await self.local.load()
-        block = SimpleNamespace(config_file=str(self._path), settle_time=0)
-        self.trials = Trials(block, "here", FileSwitch(self), self.local)
+        files = SharedFiles([str(self._path)], None, StateDirectory(str(self._directory)), self.local)
+        self.trials = Trials(files, 0, "here", FileSwitch(self), self.local)
         await self.trials.resume()
 
     async def take(self, number, content, publisher="other"):
@@ -51,8 +51,8 @@ class Node:
     def reload_state(self):
         return ReloadState(generation=1)
 
-    async def runs_text(self, _path, content):
-        return content == self.running
+    async def runs(self, shared):
+        return shared.texts == {str(self._path): self.running}
 
     def submit(self, request):
         reload = Reload(request)

@@ -20,6 +20,7 @@ from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.life_cycle import NO_CHANGE
 from keepalive_py.daemon.trial.trial import NodeTrial
 from keepalive_py.problem import Severity
+from keepalive_py.sources.shared import SharedTexts
 from keepalive_py.system import log_setup, upgrade
 from keepalive_py.testing import run_daemon
 
@@ -40,7 +41,7 @@ def weights(loaded):
 
 async def go_back(requests, path):
     shared = SharedFile(
-        str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.ROLLBACK
+        SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True), VersionOrigin.ROLLBACK
     )
     return (await requests.submit(ReloadRequest(shared=shared)).result()).failure
 
@@ -204,7 +205,7 @@ async def test_a_confirmation_lets_a_start_run_the_files(node):
 @pytest.mark.slow
 async def test_the_refusal_of_a_publication_counts_too(node):
     node.edit("blog", 2, DAMAGE)
-    assert await node.requests.refusal_of_files()
+    assert (await node.requests.review(SharedTexts({}))).refusal
     assert node.at_start() == [1, 1]
 
 
@@ -311,7 +312,9 @@ async def test_a_failed_correction_does_not_end_a_rollback(rolled_back):
 async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
     rolled_back.edit("shop", 3)
     path = rolled_back.directory / "team-shop.conf"
-    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
+    shared = SharedFile(
+        SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True), VersionOrigin.NEW
+    )
     result = await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
     assert "held by a rollback" in result.failure
     assert (await go_back(rolled_back.requests, path), rolled_back.at_start()) == ("", [1, 3])
@@ -322,7 +325,9 @@ async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
 async def test_a_rollout_brings_back_only_the_very_version_that_was_rolled_back(rolled_back, comment, end):
     rolled_back.edit("blog", 2, comment)
     path = rolled_back.directory / "team-blog.conf"
-    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
+    shared = SharedFile(
+        SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True), VersionOrigin.NEW
+    )
     rolled_back.verdicts.put_nowait(TrialResult())
     await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
     assert rolled_back.running() == end
@@ -510,7 +515,7 @@ async def test_a_refused_reload_is_not_watched(node):
 async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
     install = mock.AsyncMock(side_effect=OSError(30, "Read-only file system"))
     reload = node.requests.submit(
-        ReloadRequest(shared=SharedFile("/shared.conf", b"", install, VersionOrigin.NEW))
+        ReloadRequest(shared=SharedFile(SharedTexts({"/shared.conf": b""}), install, VersionOrigin.NEW))
     )
     assert (await reload.result()).failure == "/shared.conf: Read-only file system"
 
@@ -623,7 +628,9 @@ async def test_a_trial_says_that_it_has_tried_no_change(node):
 @pytest.mark.slow
 async def test_a_rollout_goes_on_to_a_node_that_can_try_what_the_watch_has_applied(watched):
     path = watched.directory / "team-blog.conf"
-    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
+    shared = SharedFile(
+        SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True), VersionOrigin.NEW
+    )
     watched.verdicts.put_nowait(TrialResult())
     result = await watched.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
     assert result == TrialResult(unverified=(LOADED_BY_WATCH,))
@@ -698,6 +705,6 @@ async def test_a_reload_says_that_the_kernel_has_refused_a_step(node, monkeypatc
 async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, origin):
     node.edit("shop", 3)
     path, version = str(node.directory / "team-shop.conf"), service("shop", 2).encode()
-    shared = SharedFile(path, version, mock.AsyncMock(return_value=True), origin)
+    shared = SharedFile(SharedTexts({path: version}), mock.AsyncMock(return_value=True), origin)
     await node.requests.submit(ReloadRequest(shared=shared)).result()
     assert node.running() == [1, 2]
