@@ -61,6 +61,7 @@ class Layout:
         self.defined: set[str] = set()  # the names of variables
         self._files = files
         self._include_counts: Counter[str] = Counter()  # how often each file is included, by real path
+        self._names: dict[str, str] = {}  # by which each file is included, by real path
         self._documents: dict[str, Document] = {}
         self._refreshes = 0
         self._verified: set[Entry] = set()  # the blocks that have passed `require_braces`
@@ -72,9 +73,15 @@ class Layout:
     def _outline(self, path: str) -> Entry:
         reader = LineReader(path, self._files, self._files.read_options)
         top = outline(path, reader)
-        self._include_counts.update(map(self._files.identity, reader.files.paths))
+        identities = list(map(self._files.identity, reader.files.paths))
+        self._include_counts.update(identities)
+        self._names.update(zip(identities, reader.files.paths, strict=True))
         self.defined.update(reader.definitions)
         return top
+
+    def name_of(self, path: str) -> str | None:
+        """Return the name by which the configuration reads a file, or None if it does not."""
+        return self._names.get(self._files.identity(path))
 
     def document(self, file: str) -> Document:
         if file not in self._documents:
@@ -271,6 +278,15 @@ class Layout:
                 return document.insert_after(previous.last_line, "", lines)
             raise EditError(f"{self.position(span)}: the new block belongs here: break this line at the `}}`")
         return document.insert_above(span, lines)
+
+    def append_to(self, file: str, lines: Sequence[NewLine]) -> Splice:
+        """Insert at the end of a file, which is named as by `name_of`."""
+        for top in (self.main, self.side):
+            if file == top.file:
+                return self._append(top, lines)
+        if (count := self._include_counts[self._files.identity(file)]) > 1:
+            raise EditError(f"{file} is included {count} times: choose another file")
+        return self.document(file).append(lines)
 
     def _append(self, top: Entry, lines: Sequence[NewLine]) -> Splice:
         if self._files.is_rendered(top.file):

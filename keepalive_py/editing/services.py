@@ -55,11 +55,29 @@ REQUIRED_LINES: Final = (NewLine("lb_algo wlc"), NewLine("lb_kind NAT"))
 
 
 def add_service(
-    node: Node, service: str, like: str | None, servers: Sequence[str], settings: Settings
+    node: Node,
+    service: str,
+    like: str | None,
+    servers: Sequence[str],
+    settings: Settings,
+    file: str | None = None,
+) -> None:
+    """Add a service, if need be to a new `file`. That gets all of its settings, so that the service can be
+    published or deleted with it."""
+    if file is None:
+        _add_service(node, service, like, servers, settings, None)
+    else:
+        with node.without_side_file():
+            _add_service(node, service, like, servers, settings, node.included_file(file))
+
+
+def _add_service(
+    node: Node, service: str, like: str | None, servers: Sequence[str], settings: Settings, file: str | None
 ) -> None:
     """Add a service, and then apply its settings and servers.
 
-    A copy with servers of its own is another application, so it does not get the name of its original.
+    A copy with servers of its own is another application, so it does not get the name of its original. A copy
+    that does not keep that name stays out of the original's included file, with which it would be deleted.
 
     If the service exists, nothing changes. It must then have these settings and servers, or the edit is
     refused.
@@ -75,6 +93,9 @@ def add_service(
         protocol = Protocol.TCP if original is None else original.vs.protocol
     drops_name = bool(original and original.vs.name and servers) and "name" not in settings
     if existing := _find(layout, head, protocol):
+        if file is not None and all(block.scope.first.file != file for block in existing):
+            where = layout.position(existing[0].scope.first.line.span)
+            raise EditError(f"{where}: {service} exists in this file, and not in {file}")
         drops_name = drops_name and not existing[0].vs.name
         require_settings(layout, existing[0].scope, settings)
         for server in servers:
@@ -93,9 +114,14 @@ def add_service(
             # Raises if the service of a group already has this address.
             refuse_group_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
         if original:
-            node.apply(list(_insert_copies(layout, original, head, protocol, settings)))
+            is_renamed = drops_name or settings.get("name", original.vs.name) != original.vs.name
+            is_included = any(entry.file != layout.main.file for entry in original.scope.main)
+            file = file or (layout.main.file if is_renamed and is_included else None)
+            _copy(node, original, head, protocol, settings, file)
         else:
-            node.apply([_append_minimal(layout, head, protocol)])
+            node.apply([_append_minimal(layout, head, protocol, file or layout.main.file)])
+        if file is not None and not _find(node.layout, head, protocol):
+            raise EditError(f"{file} is included within a block, so it cannot have a service")
     for path, value in settings.items():
         layout = node.layout
         node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
@@ -106,6 +132,36 @@ def add_service(
         replace_servers(node, name, servers, like_first=True)
     for path in settings:
         watch_effect(node, path, name, None)
+
+
+def _copy(
+    node: Node,
+    original: ServiceBlock,
+    head: Service,
+    protocol: Protocol | None,
+    settings: Settings,
+    file: str | None,
+) -> None:
+    """Copy a service to the end of `file`, or with None beside its original."""
+    layout = node.layout
+    renaming = _renaming(layout, original.head, head)
+    blocks = original.scope.main or original.scope.side
+    expected = [renaming.applied(line) for line in _lines_within(blocks)]
+    where = layout.position(blocks[0].line.span)
+    node.apply(list(_insert_copies(layout, original, head, protocol, settings, file=file)))
+    for copy in _find(node.layout, head, protocol) if file is not None else ():
+        if _lines_within(copy.scope.main or copy.scope.side) != expected:
+            raise EditError(
+                f"{where}: a variable or an `include` of this service means something else in {file}: "
+                "copy it by hand, or choose the file with --into"
+            )
+
+
+def _lines_within(blocks: Sequence[Entry]) -> list[str]:
+    """Return the lines as the parser reads them, but for the protocol, in which a copy may differ."""
+    return [
+        inner.line.raw for block in blocks for inner in block.descendants() if inner.keyword != "protocol"
+    ]
 
 
 def _drop_name(node: Node, head: Service, protocol: Protocol | None, *, is_new: bool) -> None:
@@ -210,12 +266,12 @@ def _find_original(
     return (others or selected)[0]
 
 
-def _append_minimal(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
-    """Append a minimal service to the main file, so that all blocks that it can refer to are above it."""
+def _append_minimal(layout: Layout, head: Service, protocol: Protocol | None, file: str) -> Splice:
+    """Append a minimal service to a file, so that all blocks that it can refer to are above it."""
     lines = list(REQUIRED_LINES)
     if protocol is not None:
         lines.append(NewLine(f"protocol {protocol.name}"))
-    return layout.insert_last(layout.main, nested(f"virtual_server {ServiceHead().write(head)}", lines))
+    return layout.append_to(file, nested(f"virtual_server {ServiceHead().write(head)}", lines))
 
 
 def _insert_copies(
@@ -226,8 +282,9 @@ def _insert_copies(
     settings: Settings,
     *,
     only_side: bool = False,
+    file: str | None = None,
 ) -> Iterator[Splice]:
-    """Yield a copy of each block of the original, to be inserted after that block.
+    """Yield a copy of each block of the original, to be inserted after that block, or at the end of `file`.
 
     - `scope.main`: its blocks in the main file. There are none if only the side file defines the service.
     - `scope.side`: its own blocks in the side file.
@@ -259,7 +316,10 @@ def _insert_copies(
                 raise EditError(f"{where}: a copy with another protocol needs a plain `protocol` line here")
             values = dict.fromkeys(protocol_lines, protocol.name)
         text = copy_of(layout, entry, ServiceHead().write(head), values, renaming, overridden)
-        yield layout.insert_after(entry, [NewLine(text)])
+        if file is None or extends_main_block:
+            yield layout.insert_after(entry, [NewLine(text)])
+        else:
+            yield layout.append_to(file, [NewLine(text)])
 
 
 class _GroupAddresses:

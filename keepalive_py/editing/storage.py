@@ -20,11 +20,13 @@ from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.source import SourceProblem, directory_of, join
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.candidate import CandidateVersion
 from keepalive_py.daemon.reload.loading import main_of, node_of, source_of
 from keepalive_py.editing.errors import EditError, FilesChanged
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import Rendered
+from keepalive_py.sources.shared import SharedTexts
 from keepalive_py.system.atomic_write import OWNER_NOT_KEPT, attributes_of, write_atomic
 from keepalive_py.text import decode_text
 
@@ -80,6 +82,7 @@ class Storage:
         with _uninterrupted():
             try:
                 for path, content in contents.items():
+                    os.makedirs(os.path.dirname(path), exist_ok=True)
                     _replace(path, content, path if os.path.exists(path) else main)
                     written.append(path)
             except OSError as error:
@@ -178,7 +181,15 @@ class NodeFiles:
         return self._source.read(path) if self.is_rendered(path) else self.storage.read(self._local(path))
 
     def glob(self, pattern: str) -> list[str]:
-        return self._source.glob(pattern)
+        paths = self._source.glob(pattern)
+        original = self.storage.original
+        new = {path for path in self.storage.edited if original[path] is SourceProblem.MISSING}
+        if new and (new := new - {self.identity(self.side)}):
+            local = pattern if self._checkout is None else self._checkout.pattern(pattern)
+            return sorted(
+                {*paths, *CandidateVersion(SharedTexts(dict.fromkeys(new, b""))).own_matches(local)}
+            )
+        return paths
 
     def _local(self, path: str) -> str:
         """Return where a file is on the disk: in a checkout, /etc/keepalived stands for that directory."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import replace
@@ -113,12 +114,19 @@ class Editor:
         like: str | None = None,
         servers: Sequence[str] = (),
         settings: Mapping[str, Value] | None = None,
+        file: FilePath | None = None,
     ) -> bool:
         """Add a virtual server, or a copy of the service `like`. `servers` replace those of the copy, which
-        then gets no name unless `settings` has one."""
+        then gets no name unless `settings` has one.
+
+        `file` gets the service with all of its settings, and is created if an `include` would read it.
+        Without it, a copy with another name goes into the main file."""
         if isinstance(servers, str):
             raise TypeError("`servers` is a list of real servers")
-        return self._session.apply(lambda node: add_service(node, service, like, servers, settings or {}))
+        into = None if file is None else os.fspath(file)
+        return self._session.apply(
+            lambda node: add_service(node, service, like, servers, settings or {}, into)
+        )
 
     def remove_service(self, service: str) -> bool:
         """Remove the virtual servers that `service` selects."""

@@ -157,6 +157,7 @@ def add_service_arguments(parser: argparse.ArgumentParser) -> None:
     add("service", metavar="SERVICE", help="192.0.2.1:80, `UDP 192.0.2.1:53`, `fwmark 3` or `group web`")
     add("--like", metavar="SERVICE", help="copy this virtual server")
     add("--server", dest="servers", action="append", default=[], metavar="SERVER", help="a real server of it")
+    add("--into", metavar="FILE", help="write it into this included file, which may be new")
     settings_argument(parser)
     common_arguments(
         parser,
@@ -308,7 +309,9 @@ COMMANDS = (
         add_service_arguments,
         editing(
             for_each_node(
-                lambda node, args: add_service(node, args.service, args.like, args.servers, settings_of(args))
+                lambda node, args: add_service(
+                    node, args.service, args.like, args.servers, settings_of(args), args.into
+                )
             )
         ),
     ),
