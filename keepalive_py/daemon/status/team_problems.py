@@ -15,14 +15,22 @@ from keepalive_py.problem import MAX_OF_A_KIND, Problem, merged, service_in
 
 ADDRESS_KINDS: Final = ("address_withheld", "address_damped")
 ADDRESS_REMEDY: Final = "if your servers are healthy, ask an operator of the node"
+# The `what` of these kinds is a fixed text. Their evidence and remedy may quote any team's file.
+RELOAD_KINDS: Final = ("reload_refused", "reload_pending", "config_on_hold")
+RELOAD_REMEDY: Final = "check the last edit of your services, or ask an operator of the node"
 
 
 def problems_of(
     problems: Sequence[Problem], is_own: Callable[[str], bool], addresses: Collection[str] = ()
 ) -> list[Problem]:
-    """Return the problems of a team's services, and of their virtual `addresses`. `is_own` tells whether a
-    service, as a location spells it, belongs to the team."""
-    return merged((*_own_parts(problems, is_own), *_of_addresses(problems, addresses)))
+    """Return the problems of a team's services, of their virtual `addresses`, and those that keep its edits
+    from running. `is_own` tells whether a service, as a location spells it, belongs to the team."""
+    of_reloads = (
+        Problem(problem.kind, problem.what, remedy=RELOAD_REMEDY, severity=problem.severity)
+        for problem in problems
+        if problem.kind in RELOAD_KINDS
+    )
+    return merged((*_own_parts(problems, is_own), *_of_addresses(problems, addresses), *of_reloads))
 
 
 def _of_addresses(problems: Sequence[Problem], addresses: Collection[str]) -> Iterator[Problem]:

@@ -21,6 +21,7 @@ from keepalive_py.control.http.resource import Resource
 from keepalive_py.control.http.routing import check_role
 from keepalive_py.control.http.tcp_listener import TcpListener
 from keepalive_py.control.http.tokens import BadTokens, read_tokens
+from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.status.team_problems import problems_of
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.problem import Problem, merged
@@ -285,6 +286,17 @@ async def test_a_stream_has_the_own_events_and_ends_when_the_token_changes(rig, 
 
     assert "server_up" not in text
     assert not any(secret in text for secret in SECRETS)
+
+
+async def test_a_team_sees_that_a_reload_was_refused_without_the_text_of_the_file(rig, remote):
+    rig.runtime.set_config(
+        Path(rig.runtime.options.config_file), TEXT.replace("max_connections", "secret_typo")
+    )
+    assert (await rig.runtime.life_cycle.submit(ReloadRequest()).result()).failure
+    (_, of_admin), (_, of_team) = [await remote.ask(token, "GET /v1/status") for token in (ADMIN, SHOP)]
+    assert "secret_typo" in of_admin
+    assert [problem["kind"] for problem in json.loads(of_team)["problems"]] == ["reload_refused"]
+    assert not any(word in of_team for word in (*SECRETS, ".conf"))
 
 
 async def test_a_team_gets_its_own_problems_and_counts(rig, remote):

@@ -9,9 +9,6 @@ from typing import Any
 
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.commands.daemon.describe import (
-    check_result,
-    idle_reason,
-    recovery_progress,
     server_state,
     state_age,
 )
@@ -22,6 +19,7 @@ from keepalive_py.cli.terminal import Colorizer, format_milliseconds, sparkline
 from keepalive_py.client.blocking import Client
 from keepalive_py.client.formats import format_duration, pluralize, timestamp
 from keepalive_py.client.override_lines import override_action
+from keepalive_py.client.server_reasons import check_result, idle_reason, recovery_progress
 
 Row = dict[str, Any]
 

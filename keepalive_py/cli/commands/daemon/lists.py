@@ -12,18 +12,17 @@ from typing import Any, NamedTuple
 
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
 from keepalive_py.cli.commands.daemon.describe import (
-    check_result,
     server_state,
     service_address,
     service_state,
     state_age,
-    state_reason,
 )
 from keepalive_py.cli.control_options import asking, control_argument
 from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cli.terminal import Cell, Colorizer, format_milliseconds, sparkline, table
 from keepalive_py.client.blocking import Client
 from keepalive_py.client.formats import format_duration
+from keepalive_py.client.server_reasons import check_result, state_reason
 
 Row = dict[str, Any]
 
