@@ -22,19 +22,18 @@ from __future__ import annotations
 
 import asyncio
 import heapq
-import threading
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar
 
 from keepalive_py.testing.loops import require_loop
+from keepalive_py.testing.standstill import Standstill
 from keepalive_py.testing.threads import Threads
 
 T = TypeVar("T")
 
 IDLE_TIMEOUT: Final = 1.0  # real seconds
 THREAD_TIMEOUT: Final = 30.0  # real seconds
-SLEEP_TIMEOUT: Final = 10.0  # real seconds for which a test may sleep while the clock stands
 # The first value of the clock, 48 days. It must stay below 2**24, from where a float is coarser than the
 # nanosecond that asyncio needs.
 START: Final = 2.0**22
@@ -50,7 +49,9 @@ class VirtualClock:
 
     `now` is the time of the loop in seconds, and `elapsed` the seconds since the clock was created.
 
-    If a reload or stop has to wait, as for a drain, it advances the clock by that time.
+    If a reload or stop has to wait, as for a drain, it advances the clock by that time. Pass other work that
+    waits for the daemon to `run`, such as a reload through `Control`. A test fails after 10 s in which
+    nothing happens.
 
     Before it moves on, the clock waits for real work: up to 30 s for `asyncio.to_thread`, and up to a second
     for a MISC_CHECK, for the reply to a check, mail or webhook, and for a thread that the test itself has
@@ -68,7 +69,6 @@ class VirtualClock:
         self.began = self.now
         self.busy: list[Busy] = []
         self.before_close: list[Callable[[], Awaitable[None]]] = []  # see `aclose`
-        self.driver: asyncio.Task[Any] | None = None  # the test's task, for `_fail_if_sleep_hangs`
         self._abandoned_work: set[Hashable] = set()  # work in progress that is no longer waited for
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []  # a heap, by time and `_timer_count`
         self._timer_count = 0
@@ -81,6 +81,7 @@ class VirtualClock:
         self._move_timers(START - loop.time())
         loop.time = _VirtualTime(self)
         loop.call_at = self._record_timer
+        self._standstill = Standstill(loop, lambda: bool(self._threads.pending))
 
     async def aclose(self) -> None:
         """Stop the daemons on this clock while it still runs, then close it."""
@@ -98,6 +99,7 @@ class VirtualClock:
         """Give the loop its own time back."""
         if not self.is_closed:
             del self.loop.time, self.loop.call_at
+            self._standstill.close()
             self._threads.is_inline = False
             self._move_timers(self.loop.time() - self.now)
 
@@ -189,31 +191,7 @@ class VirtualClock:
         self._timer_count += 1
         handle = self._real_call_at(_Deadline(when, self._timer_count), callback, *args, **options)
         heapq.heappush(self._timers, (when, self._timer_count, handle))
-        # This is the callback that `asyncio.sleep` schedules; its first argument is the sleep's future.
-        is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
-        if is_sleep and self.driver is not None and asyncio.current_task(self.loop) is self.driver:
-            self._fail_if_sleep_hangs(args[0])
         return handle
-
-    def _fail_if_sleep_hangs(self, sleep: asyncio.Future[None]) -> None:
-        """Fail a test that calls `asyncio.sleep` while nothing advances the clock, instead of letting it
-        hang.
-
-        The watchdog is a thread, because a timer of the loop would wait for virtual time too.
-        """
-        began = self.now
-
-        def fail() -> None:
-            if self.now == began and not sleep.done() and not self.is_closed:
-                advice = "write `await lb.advance(seconds)` instead"
-                sleep.set_exception(
-                    RuntimeError(f"asyncio.sleep() never ends on the virtual clock: {advice}")
-                )
-
-        timer = threading.Timer(SLEEP_TIMEOUT, self.loop.call_soon_threadsafe, [fail])
-        timer.daemon = True
-        sleep.add_done_callback(lambda _: timer.cancel())
-        timer.start()
 
 
 def running_clock() -> VirtualClock | None:

@@ -14,8 +14,8 @@ HTTP = "HTTP_GET {\nurl {\npath /health\n}\n}"
 HEAD = """
 import asyncio
 from aiohttp import web
-from keepalive_py.testing import DescribedServer, clock
-clock.SLEEP_TIMEOUT = 0.1
+from keepalive_py.testing import DescribedServer, standstill
+standstill.TIMEOUT = 0.1
 SERVERS = [DescribedServer("10.0.0.1:80")]
 """
 HEALTHY = 'await lb.expect_no_event("server_down", lasting=10)'
