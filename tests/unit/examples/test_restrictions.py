@@ -16,10 +16,12 @@ UNITS = sorted((ROOT / "examples" / "systemd").glob("*.service"))
 TEMPLATE = ROOT / "templates" / "keepalive-py.service.j2"
 
 
-def test_the_shipped_unit_is_the_template_without_values() -> None:
-    """`keepalive-ctl config render -t templates/keepalive-py.service.j2` prints it."""
+@pytest.mark.parametrize("path", UNITS, ids=lambda path: path.name)
+def test_each_shipped_unit_is_a_bundled_template_without_values(path: Path) -> None:
+    """`keepalive-ctl config render -t NAME.service.j2` prints it, also after an installation with pip."""
     assert (
-        rendered(str(TEMPLATE), None, "").text == (ROOT / "examples/systemd/keepalive-py.service").read_text()
+        rendered(str(ROOT / "keepalive_py/sources/templates" / f"{path.name}.j2"), None, "").text
+        == path.read_text()
     )
 
 
