@@ -92,18 +92,6 @@ def _no_checks(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
         yield _warning("no-check", f"real server {rs.label} has no check", rs.where, "it is always up")
 
 
-def _timeout_over_interval(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    for rs, check in _checks(vs):
-        timeout = check.connect_timeout if isinstance(check, NetworkCheckConfig) else 0.0
-        if timeout > check.delay_loop:
-            yield _warning(
-                "timeout-over-interval",
-                f"{check.KIND} of {rs.label} waits {timeout:g} s, its interval is {check.delay_loop:g} s",
-                check.where or rs.where,
-                "the next check starts after the last: a silent server is found later than it seems",
-            )
-
-
 def _very_short_interval(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     for rs, check in _checks(vs):
         if check.delay_loop < SHORTEST_INTERVAL:
@@ -452,7 +440,6 @@ RULES: Final[tuple[Rule, ...]] = (
     _unreachable_quorum,
     _all_weights_zero,
     _no_checks,
-    _timeout_over_interval,
     _very_short_interval,
     _sibling_checked,
     _uneven_intervals,

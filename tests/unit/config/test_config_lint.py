@@ -40,7 +40,6 @@ def test_a_sound_configuration_has_no_warnings():
         ("quorum-out-of-reach", {"more": "weight 3\n quorum 3\n hysteresis 1"}),
         ("no-weight", {"server": f"weight 0\n {SOUND}"}),
         ("no-check", {"server": "weight 1"}),
-        ("timeout-over-interval", {"server": "TCP_CHECK { connect_timeout 11 }"}),
         ("hectic-check", {"server": "TCP_CHECK { connect_timeout 0.01\n delay_loop 0.02 }"}),
         ("same-check-twice", {"server": f"{SOUND} TCP_CHECK {{ connect_timeout 3\n delay_loop 20 }}"}),
         ("udp-checked-by-tcp", {"protocol": "UDP"}),
