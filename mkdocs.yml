@@ -39,7 +39,7 @@ nav:
       - Servers from DNS: discovery.md
       - Dying servers: dying-servers.md
       - Access lists: access.md
-      - Teams and connection limits: teams.md
+      - A platform for teams: teams.md
       - DPVS: dpvs.md
   - "Guides: several nodes":
       - A pair with VRRP: vrrp.md

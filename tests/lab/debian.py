@@ -22,7 +22,7 @@ for package in "$@"; do
     case $package in
     install | -y | etcd-client) ;;
     nginx) systemctl start nginx ;;
-    prometheus*) ;;
+    prometheus* | frr) ;;
     bird2) systemctl start bird ;;
     etcd-server) install -d -o etcd /var/lib/etcd /var/lib/etcd/default ;;
     ./keepalive-py_*.deb)
@@ -50,7 +50,7 @@ class Machine(Systemd):
         for program in () if "KEEPALIVE_ROOT" in os.environ else ("keepalive-py", "keepalive-ctl"):
             self.path(f"/usr/local/bin/{program}").unlink(missing_ok=True)
             self.path(f"/usr/local/bin/{program}").symlink_to(Path(sys.executable).with_name(program))
-        for unit in ("bird.service", "nginx.service", "etcd.service"):
+        for unit in ("bird.service", "frr.service", "nginx.service", "etcd.service"):
             self.write(f"{UNITS}/{unit}", Path("/lib/systemd/system", unit).read_text())
         for unit in (ROOT / "examples/systemd").iterdir():
             self.install_unit(unit.name, unit.read_text())

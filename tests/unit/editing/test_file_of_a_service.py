@@ -31,7 +31,7 @@ def texts(main):
 
 
 def names(main):
-    return sorted(service.name or "" for service in load(main).services)
+    return sorted(service.name or "" for service in load(main).virtual_servers)
 
 
 @pytest.mark.parametrize("like", [None, "192.0.2.10:80"])

@@ -1,0 +1,152 @@
+"""The commands of docs/teams.md as they are printed, and the runbook's tasks on that platform."""
+
+import json
+import re
+
+import pytest
+from lab.team_platform import LATER_NODE, NODES, PATIENCE, SECTIONS, Platform
+
+from keepalive_py.lab.waiting import equal, eventually
+
+pytestmark = pytest.mark.release  # each rollout watches three nodes for ten seconds
+
+SHOP, SHOP6, BLOG, NEW_SHOP, WIKI = "192.0.2.10", "2001:db8:a::10", "192.0.2.11", "192.0.2.20", "192.0.2.12"
+
+
+def wait_routes(site, count, *addresses):
+    equal(lambda: list(map(site.routes, addresses)), [count] * len(addresses), within=PATIENCE, what="routes")
+
+
+def build(site):
+    site.build()
+    for number in NODES:
+        site.set_up(number)
+    for block in site.blocks("Set up the nodes")[1:]:
+        site.run(block)
+
+
+def onboard(site):
+    site.follow("Name and limit the services")
+    wait_routes(site, 3, SHOP, SHOP6, BLOG)
+    site.visited |= {SHOP, SHOP6}
+    assert list(site.answers(BLOG, 10)) == ["server2"]
+    for node in site.node.values():
+        assert node.shell("ls /etc/keepalived/teams").split() == ["blog.conf", "shop.conf"]
+    # Neither lint nor a reload has anything to say about these files.
+    assert json.loads(site.node[1].shell("keepalive-ctl config status --json"))["warnings"] == []
+    assert "warning" not in site.node[1].shell(
+        "keepalive-ctl config lint /etc/keepalived/keepalived.conf 2>&1"
+    )
+
+
+def give_and_replace_a_token(site):
+    node = site.node[1]
+
+    def create():
+        [block] = site.blocks("Give each team a token")
+        return re.search(r"token of shop: (\S+)", node.shell(f"exec 2>&1\n{block}"))[1]
+
+    def services(token):
+        reply = json.loads(
+            node.shell(f"curl -s -H 'Authorization: Bearer {token}' 127.0.0.1:9443/v1/services")
+        )
+        return [row["service_name"] for row in reply.get("services", ())]
+
+    first = create()
+    assert services(first) == ["shop", "shop"]
+    node.shell("sed -i /^shop/d /etc/keepalive_py/tokens")
+    assert (services(create()), services(first)) == (["shop", "shop"], [])
+
+
+def undo(site):
+    site.follow("Undo a bad edit")
+    assert "helth" not in site.node[1].shell("cat /etc/keepalived/teams/*")
+    assert "helth" not in site.node[2].shell("cat /var/lib/keepalive_py/config/*.files.json")
+    wait_routes(site, 3, BLOG)
+    site.visited.add(BLOG)
+
+
+def deploy(site):
+    site.visited.discard(BLOG)  # its only server restarts
+    site.follow("Deploy without losing a request")
+    assert site.restarts == ["server1", "server2"]
+
+
+def canary(site):
+    site.follow("Send 5 % to a canary")
+    for address in (SHOP, SHOP6):
+        assert 10 <= site.answers(address, 600)["server3"] <= 55  # 30 are expected
+
+
+def replace_a_server(site):
+    site.visited.add(BLOG)
+    site.follow("Replace a server")
+    assert [sorted(site.answers(each, 60)) for each in (SHOP, SHOP6)] == [["server2", "server3"]] * 2
+
+
+def move(site):
+    add, remove = site.blocks("Move to a new address")
+    site.run(add)
+    wait_routes(site, 3, NEW_SHOP)
+    site.visited ^= {SHOP, NEW_SHOP}  # as DNS does
+    site.run(remove)
+    wait_routes(site, 0, SHOP)
+
+
+def offboard(site):
+    site.visited.discard(BLOG)
+    site.follow("Offboard a team")
+    wait_routes(site, 0, BLOG)
+    assert site.node[3].shell("ls /etc/keepalived/teams").split() == ["shop.conf"]
+
+
+def serve_themselves(site):
+    site.follow("Let teams serve themselves")
+    wait_routes(site, 3, WIKI)
+    assert list(site.answers(WIKI, 10)) == ["server2"]
+
+
+def find_a_client(site):
+    """The log would be in the journal, which these machines lack."""
+    node = site.node[1]
+    assert node.shell("systemctl is-active keepalive-py-connections").strip() == "active"
+    assert re.search(
+        r"10\.1\.0\.2:\d+ .* shop", node.shell("timeout 10 keepalive-ctl sessions --follow || true")
+    )
+
+
+def take_a_node_out(site):
+    site.node[2].shell("keepalive-ctl drain --node --reason kernel --wait 60s")
+    wait_routes(site, 2, NEW_SHOP, SHOP6)
+    site.node[2].shell("systemctl restart frr keepalive-py && keepalive-ctl undrain --node --reason kernel")
+    wait_routes(site, 3, NEW_SHOP, SHOP6)
+
+
+def add_a_node(site):
+    site.add_machine(LATER_NODE)
+    site.set_up(LATER_NODE)
+    wait_routes(site, 4, NEW_SHOP, SHOP6, WIKI)
+    check = "keepalive-ctl cluster status --check >/dev/null && echo fine || true"
+    eventually(lambda: site.node[1].shell(check), within=PATIENCE, every=1, what="a clean status")
+
+
+# The tasks of the guide, in the order of its sections.
+TASKS = (
+    build, onboard, give_and_replace_a_token, undo, deploy, canary, replace_a_server, move, offboard,
+    serve_themselves,
+)  # fmt: skip
+
+
+def test_the_guide_works_as_printed_and_no_client_of_another_team_fails(tmp_path):
+    assert len(TASKS) == len(SECTIONS)
+    with Platform(tmp_path) as site:
+        for task in (*TASKS, find_a_client):
+            task(site)
+            print(task.__name__, site.requests.total(), site.failures, flush=True)
+            assert site.failures == [], task.__name__
+        assert min(site.requests[address] for address in (SHOP, SHOP6, NEW_SHOP, BLOG)) > 50
+        site.visited.clear()  # without replication, the router's new hash breaks requests that are under way
+        for task in (take_a_node_out, add_a_node):
+            task(site)
+            assert sorted(site.answers(NEW_SHOP, 60)) == ["server2", "server3"], task.__name__
+            print(task.__name__, flush=True)
