@@ -11,7 +11,7 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -60,6 +60,7 @@ class Site:
         settle_time: float = SETTLE_TIME,
     ) -> None:
         self.failed_at: list[float] = []
+        self.failed_addresses: list[str] = []
         self.daemons: dict[int, KeepalivePy] = {}
         self._directory = directory
         self._settle_time = settle_time
@@ -139,12 +140,15 @@ class Site:
         self.write(number, file)
         if has_cluster:
             (home / "keepalive_py.conf").write_text(
-                f"cluster {{\nnode {home.name}\nendpoint {ETCD}\nconfig_file {daemon.config}\n"
+                f"cluster {{\nnode {home.name}\nendpoint {ETCD}\n{self._shared_lines(home)}"
                 f"settle_time {self._settle_time}\n}}\n"
             )
         daemon.start()
         self._stack.callback(daemon.kill)
         self._start_bird(self._nodes[number], number)
+
+    def _shared_lines(self, home: Path) -> str:
+        return f"config_file {home}/keepalived.conf\n"
 
     def _start_bird(self, namespace: Namespace, number: int, *options: str) -> None:
         source = ("-f", str(self.daemons[number].config), "--config-id", f"node{number}")
@@ -220,6 +224,9 @@ class Site:
         except OSError:
             return False
 
+    def _next_visits(self) -> Sequence[str]:
+        return BUSY_ADDRESSES
+
     def _start_traffic(self) -> None:
         """Call it in the client's namespace, which new threads inherit."""
         visitors = self._stack.enter_context(ThreadPoolExecutor(MAX_VISITORS))
@@ -230,12 +237,13 @@ class Site:
             began = time.monotonic()
             if not self._request(address, 80):
                 self.failed_at.append(began)
+                self.failed_addresses.append(address)
 
         def keep_coming() -> None:
             end = time.monotonic() + MAX_TRAFFIC_TIME
             while not is_over.wait(REQUEST_GAP) and time.monotonic() < end:
                 with contextlib.suppress(RuntimeError):  # the pool has just been shut down
-                    for address in BUSY_ADDRESSES:
+                    for address in self._next_visits():
                         visitors.submit(visit, address)
 
         visitors.submit(keep_coming)
