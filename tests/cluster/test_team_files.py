@@ -14,6 +14,7 @@ from until import until
 
 from keepalive_py.client.api import RequestRejected
 from keepalive_py.client.blocking import Client
+from keepalive_py.cluster.registrations import SERVER
 
 SEVERAL = ("shared.conf", "teams/*.conf")
 MAIN = "include teams/*.conf\ninclude own.conf\n"
@@ -263,3 +264,43 @@ async def test_a_file_that_the_shared_one_ceases_to_include_is_no_edit(form):
     write(node, "shared.conf", "include teams/shop.conf\n")
     assert await put(node) == 0
     assert await weights(node) == {10: 1}
+
+
+async def test_a_local_definition_that_changes_a_shared_service_is_an_edit_of_it(form, capsys):
+    [node] = await form(["shared.conf"])
+    write(node, "own.conf", "$WEIGHT=1\n")
+    write(node, "shared.conf", MAIN + service(30, "$WEIGHT"))
+    assert await put(node) == 0
+    write(node, "own.conf", "$WEIGHT=5\n")
+    assert await put(node) == 1
+    assert "own.conf has an edit of services" in " ".join(capsys.readouterr().err.split())
+
+
+async def test_the_file_of_a_pool_is_no_edit(form, etcd):
+    [node] = await form(SEVERAL)
+    pool = node.directory / "state/registered/wiki.conf"
+    etcd.control("put", "/keepalive_py/web/servers/wiki/10.0.0.9:80", SERVER.encode({"weight": 4}))
+    await until(pool.exists)
+    write(
+        node, "teams/wiki.conf", service(12).replace("    real_server", f"include {pool}\n    real_server", 1)
+    )
+    write(node, "own.conf", "# an edit, so that the other files are examined\n")
+    assert await put(node) == 0
+
+
+async def test_the_parts_of_a_template_go_back_together(nodes):
+    home = nodes.directory / "lvs1"
+    (home / "parts").mkdir(parents=True)
+    (home / "parts/shop.j2").write_text(service(10))
+    lines = f"config_file {home}/parts/*.j2\nsettle_time 0\n"
+    node = await nodes.start("lvs1", '{% include "parts/shop.j2" %}\n', lines, is_template=True)
+    await all_present([node])
+    assert await put(node) == 0
+    write(node, "parts/shop.j2", '{% include "parts/blog.j2" %}\n' + service(10, 5))
+    write(node, "parts/blog.j2", service(11))
+    assert await put(node) == 0
+    assert await weights(node) == {10: 5, 11: 1}
+    template = home / "node.conf.j2"
+    template.write_text(service(99) + template.read_text())  # not shared, so the undo leaves it out
+    assert await node.ctl("cluster", "config", "undo") == 0
+    assert (await weights(node), (home / "parts/blog.j2").exists()) == ({10: 1}, False)
