@@ -19,9 +19,9 @@ from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.control.backend import Layout
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.paths import tidy_path
-from keepalive_py.sources.shared import SharedTexts, real_paths
 from keepalive_py.system import disk, file_changes
 from keepalive_py.system.file_changes import FileChange
+from keepalive_py.system.shared_texts import SharedTexts, real_paths
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Unreadable
 

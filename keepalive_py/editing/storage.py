@@ -26,8 +26,8 @@ from keepalive_py.editing.errors import EditError, FilesChanged
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import Rendered
-from keepalive_py.sources.shared import SharedTexts
 from keepalive_py.system.atomic_write import OWNER_NOT_KEPT, attributes_of, write_atomic
+from keepalive_py.system.shared_texts import SharedTexts
 from keepalive_py.text import decode_text
 
 __all__ = ["NodeFiles", "Storage"]

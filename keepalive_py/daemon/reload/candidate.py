@@ -16,7 +16,7 @@ from keepalive_py.config.language.source import MAX_FILE_BYTES, SourceProblem, m
 from keepalive_py.daemon.reload.private_files import find_private_file, private_file
 from keepalive_py.sources.files import FileSystem, content_of
 from keepalive_py.sources.paths import absolute_path
-from keepalive_py.sources.shared import SharedTexts, real_paths
+from keepalive_py.system.shared_texts import SharedTexts, real_paths
 
 __all__ = ["Candidate", "CandidateVersion"]
 

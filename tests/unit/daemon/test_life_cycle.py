@@ -20,8 +20,8 @@ from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.life_cycle import NO_CHANGE
 from keepalive_py.daemon.trial.trial import NodeTrial
 from keepalive_py.problem import Severity
-from keepalive_py.sources.shared import SharedTexts
 from keepalive_py.system import log_setup, upgrade
+from keepalive_py.system.shared_texts import SharedTexts
 from keepalive_py.testing import run_daemon
 
 FAILURE = TrialResult("clients fail", effects=(("quorum_lost", "shop"),))
