@@ -269,6 +269,7 @@ async def test_a_file_that_the_shared_one_ceases_to_include_is_no_edit(form):
 async def test_a_local_definition_that_changes_a_shared_service_is_an_edit_of_it(form, capsys):
     [node] = await form(["shared.conf"])
     write(node, "own.conf", "$WEIGHT=1\n")
+    assert await node.ctl("reload") == 0
     write(node, "shared.conf", MAIN + service(30, "$WEIGHT"))
     assert await put(node) == 0
     write(node, "own.conf", "$WEIGHT=5\n")
