@@ -6,7 +6,8 @@ import time
 
 import pytest
 
-from keepalive_py.cli.commands.daemon.describe import server_state, service_state, state_age, state_reason
+from keepalive_py.cli.commands.daemon.describe import server_state, service_state, state_age
+from keepalive_py.client.server_reasons import state_reason
 
 UP = {
     "state": "up",

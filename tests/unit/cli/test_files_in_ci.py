@@ -142,7 +142,7 @@ def test_a_mistake_in_the_code_of_a_checkout_is_an_error(run):
 
 
 def test_the_library_and_the_commands_give_the_same(run):
-    new = SERVICE.replace("200", "200 204").replace("name shop", "name shop\ndelay_loop 1")
+    new = SERVICE.replace("200", "200 204").replace("name shop", "name shop\ndelay_loop 0.1")
     status, text = run("diff", SERVICE, new)
     assert (status, "note[" in text, "status=200) -> (path=/, status=200 204)" in text) == (1, False, True)
     old, new_file = load("old/keepalived.conf"), load("new/keepalived.conf")

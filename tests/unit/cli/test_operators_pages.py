@@ -23,9 +23,10 @@ WHOLE = re.compile(r"^ *(?:\$ )?(keepalive-ctl .*?)(?:\s{2,}#.*)?$", re.MULTILIN
 
 
 def commands(text: str) -> Iterator[str]:
+    text = re.sub(r" \\\n +", " ", text)  # a continued line
     for found in (*QUOTED.findall(text), *WHOLE.findall(text)):
         command = re.sub(r"<\(.*?\)", "FILE", found)  # process substitution of bash
-        command = re.split(r"\s*>", command, maxsplit=1)[0]
+        command = re.split(r"\s*(?:>|&&|\|\|)", command, maxsplit=1)[0]
         if "…" not in command and command != "keepalive-ctl: no daemon answers":
             yield command.strip()
 
