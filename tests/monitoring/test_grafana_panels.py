@@ -148,7 +148,7 @@ def expectations(visits):
         "Down servers": Expectation({member(SHOP, 2): 3, f"{label(SERVERS[2])} of {mail}": 3}),
         "Transitions by kind and reason": Expectation(transitions, has_more=True),
         "Available weight relative to the quorum": Expectation({shop: 2, api: 2, mail: 0, search: 2}),
-        "Failed servers in the pool, damped servers": Expectation(
+        "Failed servers in the pool, suppressed servers": Expectation(
             {f"kept: {shop}": 0, f"left out: {shop}": 0}
         ),
         "Duration of checks, 99th percentile": Expectation({"HTTP_GET": POSITIVE}),

@@ -127,7 +127,7 @@ function weightOf(server) {
 
 const LABELS = {
   kept: "down, kept in the pool",
-  suppressed: "up, damped for flapping",
+  suppressed: "up, suppressed for flapping",
   waiting: "up, waiting for the quorum, DNS or a check",
   standby: "up, on standby",
   closed: "closed, no access control",

@@ -126,7 +126,7 @@ export function describeState(service) {
   return (service.unserved ? "no server gets connections" : WORDS[service.state]) + sorry;
 }
 
-const SHORT = { kept: "kept although down", suppressed: "damped" };
+const SHORT = { kept: "kept although down" };
 
 /** Count the servers that are not simply up, by state: "1 down, 2 drained". */
 export function counts(servers) {

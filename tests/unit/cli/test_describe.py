@@ -38,7 +38,7 @@ DRAIN = {"action": "drain", "by": "root", "reason": "new kernel", "created_at": 
         ({}, "up"),
         ({"alive": False, "state": "down"}, "down"),
         ({"alive": False, "state": "kept"}, "kept"),
-        ({"state": "suppressed"}, "damped"),
+        ({"state": "suppressed"}, "suppressed"),
         ({"slow_start_percent": 40}, "starting"),
         ({"override": {"action": "drain"}, "slow_start_percent": 40}, "drained"),
         ({"state": "waiting"}, "waiting"),

@@ -18,7 +18,7 @@ Row = dict[str, Any]
 
 # The colour and the word for the states that the daemon gives a server. All others are yellow. "kept" is a
 # server that is down but stays in the pool; "suppressed" is one that is out because it flaps.
-STATES = {"up": ("green", "up"), "standby": ("green", "standby"), "suppressed": ("yellow", "damped")}
+STATES = {"up": ("green", "up"), "standby": ("green", "standby")}
 STATES |= {state: ("red", state) for state in ("down", "kept", "ejected", "closed")}
 
 
