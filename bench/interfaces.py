@@ -2,7 +2,7 @@
 
     bench/interfaces.py [--servers 4 1000 10000] [PART...]
 
-A command's time includes that of the daemon. keepalived gets bench/ipvs_standin.c in place of IPVS, and
+A command's time includes a second of the idle daemon's. keepalived gets bench/ipvs_standin.c in place of IPVS, and
 keepalive-py keeps its table in memory for that comparison. The test kit runs up to 1,000 servers.
 `growth` compares the last two sizes, and the last column has the peer at the last size. KEEPALIVED in the
 environment names another keepalived. It needs root and cc(1).
@@ -36,6 +36,7 @@ from keepalive_py.library import Control, Editor, load
 
 BIN = Path(sys.executable).parent
 MAX_KIT_SERVERS = 1000
+KIT_OPTIONS = "asyncio_default_fixture_loop_scope = function\nkeepalive_mock_scripts = true\n"
 KIT_TEST = """
 import time
 from pathlib import Path
@@ -214,7 +215,7 @@ def kit(files: Files, servers: int) -> Iterator[Row]:
     if servers > MAX_KIT_SERVERS:
         return
     (files.home / "test_time.py").write_text(KIT_TEST)
-    (files.home / "pytest.ini").write_text("[pytest]\nasyncio_mode = auto\nkeepalive_mock_scripts = true\n")
+    (files.home / "pytest.ini").write_text("[pytest]\nasyncio_mode = auto\n" + KIT_OPTIONS)
     output = subprocess.check_output([sys.executable, "-m", "pytest", "-qs"], cwd=files.home, text=True)
     for line in output.splitlines():
         if line.startswith("timed "):

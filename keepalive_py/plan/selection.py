@@ -132,7 +132,8 @@ class ServiceIndex:
         # The positions of the virtual servers, by name and by address. Groups and marks have None.
         self._positions: dict[str | Address | None, list[int]] = {}
         for position, vs in enumerate(config.virtual_servers):
-            self._positions.setdefault(vs.endpoint and vs.endpoint.address, []).append(position)
+            address = None if vs.endpoint is None else vs.endpoint.address
+            self._positions.setdefault(address, []).append(position)
             if vs.name:
                 self._positions.setdefault(vs.name, []).append(position)
 
