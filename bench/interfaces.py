@@ -2,8 +2,8 @@
 
     bench/interfaces.py [--servers 4 1000 10000] [PART...]
 
-A command's time includes a second of the idle daemon's. keepalived gets bench/ipvs_standin.c in place of IPVS, and
-keepalive-py keeps its table in memory for that comparison. The test kit runs up to 1,000 servers.
+The time of a request includes a second of the idle daemon. keepalived gets bench/ipvs_standin.c in place of
+IPVS, and keepalive-py keeps its table in memory for that comparison. The test kit runs up to 1,000 servers.
 `growth` compares the last two sizes, and the last column has the peer at the last size. KEEPALIVED in the
 environment names another keepalived. It needs root and cc(1).
 """
