@@ -138,6 +138,29 @@ def test_a_configuration_is_read_to_its_end_however_many_mistakes_it_has(middle)
     assert str(result.config.virtual_servers[-1].endpoint) == "192.0.2.2:80"
 
 
+MISSPELT_LIST = "deny_adress_group bad {\n" + "11.0.0.1\n" * 6000 + "}\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "texts",
+    [
+        [MISSPELT_LIST + service("192.0.2.2")],
+        ["include /1\n" + MISSPELT_LIST + service("192.0.2.2"), service("192.0.2.1")],
+        ["include /1\n" + service("192.0.2.2"), MISSPELT_LIST],
+        ["include /[12]\n", "a log\n" * (MAX_UNUSABLE_LINES - 1), "typo\n" + service("192.0.2.2")],
+        ["a log\n" * 6000 + "include /1\n", service("192.0.2.2")],
+        [service("192.0.2.2").replace("lb_kind NAT", "include /1"), "a log\n" * 6000 + "lb_kind NAT\n"],
+    ],
+    ids=["first", "after-include", "brace", "next-file", "include", "setting"],
+)
+def test_a_file_that_begins_with_its_mistakes_is_read_to_its_end(texts):
+    result = loaded(*texts)
+
+    assert {"not-text", "missing-brace"}.isdisjoint(each.code for each in result.diagnostics)
+    assert str(result.config.virtual_servers[-1].endpoint) == "192.0.2.2:80"
+
+
 @pytest.mark.slow
 def test_definitions_that_double_are_refused_long_before_their_end():
     doubling = "".join(f"$A{n + 1}=\\\n$A{n} \\\n$A{n}\n" for n in range(40))

@@ -42,8 +42,8 @@ ROWS = [
      f"{physical_lines.SEVERE_WEIGHT} times",
      f"{physical_lines.MAX_BROKEN_LINES:,} in a file; {physical_lines.MAX_BROKEN_LINES_TOTAL:,} in all",
      "the rest of the file, or of all files, is not read"),
-    ("unknown keywords and invalid values in a row, from a sequence or definition, or from the start of a "
-     "file, as in a log", f"{foreign_text.MAX_UNUSABLE_LINES:,} lines",
+    ("unknown keywords and invalid values in a row, from a sequence or definition, or in a file without "
+     "any keyword, such as a log", f"{foreign_text.MAX_UNUSABLE_LINES:,} lines",
      "the rest of that expansion or file is not read"),
     ("files of a configuration",
      f"{config_files.MAX_FILES:,}; {includes.MAX_ALTERNATIVES:,} names for the braces of an `include`",
