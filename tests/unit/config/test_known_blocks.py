@@ -138,6 +138,17 @@ def test_a_service_with_messages_is_reused_until_it_moves(line: str, side: str) 
     assert moved.diagnostics == read("\n" + text, side, "", None).diagnostics != first.diagnostics
 
 
+def test_another_node_shares_a_service_only_at_the_same_position() -> None:
+    shared, own = (SERVICE.format(number=number, algorithm="rr", weight=1, line="") for number in (1, 2))
+    files = {"main.conf": shared + "include ${_INSTANCE}.conf\n", "lb1.conf": own, "lb2.conf": "\n" + own}
+    source = Documents({name: content.encode() for name, content in files.items()})
+    first = load("main.conf", source, ReadOptions(config_id="lb1"), REGISTRY, known=KnownBlocks())
+    second = load("main.conf", source, ReadOptions(config_id="lb2"), REGISTRY, known=first.known)
+    same, other = second.config.virtual_servers
+    assert same is first.config.virtual_servers[0]
+    assert (other.where.file, other.where.line) == ("lb2.conf", 2)
+
+
 SIDE_LINES = (
     "slow_start 10",
     "slow_start 20",
