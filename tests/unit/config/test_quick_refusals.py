@@ -74,8 +74,10 @@ def test_the_limit_is_named(tmp_path, case):
     assert any(limit in message for message in messages), result.stderr[-2000:]
 
 
-def test_a_list_whose_entries_all_get_a_warning_is_read_to_its_end():
+@pytest.mark.slow
+def test_an_access_list_that_is_given_up_stays_broken():
     entries = "".join(f"11.{n >> 8}.{n & 255}.1/24\n" for n in range(6000))
     files = Documents({"main.conf": b"deny_address_group a {\ninclude list\n}\n", "list": entries.encode()})
     loaded = load("main.conf", files, ReadOptions(), REGISTRY)
-    assert len(loaded.config.deny_lists["a"].entries) == 6000
+    assert "not-text" in [each.code for each in loaded.diagnostics]
+    assert loaded.config.deny_lists["a"].entries[0] == "11.0.0.1/24"  # a text, which closes its services
