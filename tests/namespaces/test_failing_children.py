@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from lab.chain import Chain, service
 from keepalive_py.cli.takeover.programs import children
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.system.worker import HUNG_TIME, TICK
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="lacking: root")
 
@@ -84,3 +86,24 @@ def test_a_child_is_reported_and_replaced(chain, package, number, word):
     assert "10.2.0.9" in chain.node.addresses("up")
     assert set(chain.shares(3)) == {"a", "b", "c"}
     assert "check_isolated" not in chain.problems(), "one failure is not the function's fault"
+
+
+def test_a_pause_of_all_processes_replaces_no_child(chain):
+    daemon = chain.daemon
+    eventually(lambda: daemon.status()["session_replication"]["members"], within=LIMIT, what=daemon.tail)
+    pids = {
+        package: eventually(lambda package=package: pid_of(daemon, package), within=LIMIT, what=daemon.tail)
+        for package in PARTS
+    }
+    time.sleep(2 * TICK)  # after its first answer, a child has only HUNG_TIME
+    everyone = (daemon.pid, *pids.values())
+    for pid in everyone:
+        os.kill(pid, signal.SIGSTOP)
+    time.sleep(HUNG_TIME + 2 * TICK)
+    for pid in everyone:  # the daemon wakes first
+        os.kill(pid, signal.SIGCONT)
+    time.sleep(2 * TICK)
+
+    eventually(lambda: "vrrp_process_silent" not in chain.problems(), within=LIMIT, what=daemon.tail)
+    assert replacements(daemon, "") == [], daemon.tail()
+    assert set(chain.shares(3)) == {"a", "b", "c"}

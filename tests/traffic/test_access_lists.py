@@ -1,9 +1,11 @@
 """Access lists with the nftables dataplane."""
 
+import errno
 from types import SimpleNamespace
 
+import pytest
 from lab.access_cases import *  # noqa: F403
-from lab.access_cases import ALLOW, NUMBERS, expect, group
+from lab.access_cases import ALLOW, DENY, NUMBERS, expect, group
 from lab.chain import VIP, service
 
 from keepalive_py.checkers import REGISTRY
@@ -13,6 +15,8 @@ from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.table_reconciler import TableReconciler
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.kernel_resources import ACCESS_COPY, ACCESS_TABLE
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 
 
@@ -28,5 +32,41 @@ def test_a_service_that_leaves_is_closed_until_the_table_has_followed(chain):
     chain.node.run(lists.prepare(load("/lb.conf", files, ReadOptions(), REGISTRY).config))
     try:
         expect(chain, [], VIP[4])
+    finally:
+        chain.node.run(lists.close(keep_table=True))
+
+
+@pytest.mark.parametrize("failing", [ACCESS_COPY, ACCESS_TABLE], ids=["copy", "main"])
+def test_the_former_list_holds_if_the_next_is_filled_only_in_part(chain, monkeypatch, failing):
+    chain.add_clients(4, NUMBERS)
+    chain.run(group("deny", "10.1.0.16-19"), service(4, 80, DENY, method="NAT"))
+    chain.daemon.kill()
+    writer = SimpleNamespace(
+        dataplane=SimpleNamespace(name="nftables"),
+        mirror=SimpleNamespace(present={}),
+        mark_all_dirty=lambda: None,
+    )
+    lists = AccessLists(writer, FwmarkAllocation, Capabilities("nftables"), TableReconciler(writer.dataplane))
+    many = (f"10.50.{n // 100}.{n % 100 * 2}" for n in range(20_000))
+    text = group("deny", "10.1.0.16-17", *many) + service(4, 80, DENY, method="NAT")
+    config = load("/lb.conf", Documents({"/lb.conf": text}), ReadOptions(), REGISTRY).config
+    fill = NamedTable.transact_in_parts
+
+    def fill_half(table, steps):
+        steps = list(steps)
+        if table.name != failing:
+            return fill(table, steps)
+        fill(table, steps[: len(steps) // 2])
+        raise OSError(errno.ENOMEM, "no memory")
+
+    try:
+        with monkeypatch.context() as patch:
+            patch.setattr(NamedTable, "transact_in_parts", fill_half)
+            chain.node.run(lists.prepare(config))
+        assert lists.withheld()
+        expect(chain, range(20, 32), VIP[4])
+        chain.node.run(lists.configure(config))
+        assert not lists.withheld()
+        expect(chain, range(18, 32), VIP[4])
     finally:
         chain.node.run(lists.close(keep_table=True))
