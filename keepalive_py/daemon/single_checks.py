@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections import defaultdict
 from dataclasses import replace
+from subprocess import DEVNULL
 from typing import Any
 
 from keepalive_py.checkers import REGISTRY
@@ -22,7 +23,6 @@ from keepalive_py.pools.members import Member, fill_pools
 from keepalive_py.probing import Engine
 from keepalive_py.python_checks.workers import Workers
 
-STANDARD_ERROR = 2
 MAX_PER_ADDRESS = 4  # checks at a time; a burst could overflow the listen queue of a healthy server
 # The result of FILE_CHECK and BFD_CHECK, which have no probe that could run once.
 NEEDS_DAEMON = Unknown(Reason.LOCAL_ERROR, "only the daemon follows files and BFD sessions")
@@ -77,8 +77,13 @@ def as_caller(rs: RealServer) -> RealServer:
     return replace(rs, checks=tuple(checks))
 
 
-async def try_checks(config: Config, credentials: ScriptCredentials | None) -> list[Row]:
-    """Run each check once, and return a row for each. Servers run in parallel, a server's checks in turn."""
+async def try_checks(
+    config: Config, credentials: ScriptCredentials | None, *, output: int = DEVNULL
+) -> list[Row]:
+    """Run each check once, and return a row for each. Servers run in parallel, a server's checks in turn.
+
+    What scripts print goes to the descriptor `output`.
+    """
     engine = Engine(
         registry=REGISTRY,
         on_error=lambda *_: None,  # an error of this host also shows as the verdict Unknown
@@ -86,7 +91,7 @@ async def try_checks(config: Config, credentials: ScriptCredentials | None) -> l
         share=False,  # identical checks run separately
     )
     engine.ssl_files = config.ssl
-    engine.launcher.output = STANDARD_ERROR  # a script's exit status alone does not say why it has failed
+    engine.launcher.output = output
     engine.attach(asyncio.get_running_loop())
     workers = Workers(engine, shows_output=True)  # the processes that run PYTHON_CHECK
     slots: defaultdict[object, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_PER_ADDRESS))

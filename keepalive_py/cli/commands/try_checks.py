@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
+import os
 import sys
 
 import structlog
@@ -13,6 +15,7 @@ from keepalive_py.cli.commands.config.check import file_arguments, options_of
 from keepalive_py.cli.commands.daemon.lists import service_option
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.terminal import format_milliseconds
+from keepalive_py.config.model import Config
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.single_checks import (
     Row,
@@ -20,9 +23,11 @@ from keepalive_py.daemon.single_checks import (
     select,
     try_checks,
 )
+from keepalive_py.notify.launcher import ScriptCredentials
 
 EXIT_FAILED = 1
 EXIT_UNKNOWN = 2
+PIPE_SIZE = 65536  # bytes
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -50,7 +55,7 @@ def run(args: argparse.Namespace) -> int:
         processors=[lambda logger, level, fields: str(fields["event"])],
         logger_factory=lambda *_: structlog.PrintLogger(sys.stderr),
     )
-    rows = asyncio.run(try_checks(config, credentials_of(loaded)))
+    rows = asyncio.run(try_with_output(config, credentials_of(loaded)))
     if args.json:
         print_json(rows)
     else:
@@ -59,6 +64,30 @@ def run(args: argparse.Namespace) -> int:
     if "failed" in results:
         return EXIT_FAILED
     return EXIT_UNKNOWN if "unknown" in results or loaded.errors or loaded.disabled else 0
+
+
+async def try_with_output(config: Config, credentials: ScriptCredentials | None) -> list[Row]:
+    """Run the checks, and copy what scripts print to standard error.
+
+    Scripts get a pipe. They may run as another user, who must not get the caller's terminal.
+    """
+    reader, writer = os.pipe()
+    os.fchmod(writer, 0o622)  # otherwise `>/dev/stderr` fails for that user, unlike under the daemon
+    os.set_blocking(reader, False)
+
+    def copy() -> None:
+        with contextlib.suppress(BlockingIOError):
+            sys.stderr.write(os.read(reader, PIPE_SIZE).decode(errors="replace"))
+
+    loop = asyncio.get_running_loop()
+    loop.add_reader(reader, copy)
+    try:
+        return await try_checks(config, credentials, output=writer)
+    finally:
+        loop.remove_reader(reader)
+        copy()
+        os.close(reader)
+        os.close(writer)
 
 
 def print_rows(rows: list[Row]) -> None:
