@@ -27,7 +27,7 @@ from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Pos
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.system import log, subprocesses
 
-__all__ = ["RESTART_TIME", "lower_left", "start_withdrawal", "withdraw_left"]
+__all__ = ["RESTART_TIME", "has_left_addresses", "lower_left", "start_withdrawal", "withdraw_left"]
 
 RESTART_TIME: Final = 10.0  # s
 UNIT: Final = "keepalive-py-withdraw.service"
@@ -63,6 +63,19 @@ def _restart_unit(state_directory: str) -> None:
         raise KeepaliveError(result.stderr.strip())
 
 
+def has_left_addresses(state_directory: str) -> bool:
+    """Return whether this network namespace has addresses of the announcer.
+
+    Blocks. Raises KeepaliveError, OSError.
+    """
+    ownership = Ownership(state_directory)
+    ownership.load()
+    with contextlib.closing(Rtnetlink()) as kernel:
+        placement = AddressPlacement[Position](kernel, ownership, {})
+        placement.adoptable = ownership.adopted
+        return bool(placement.found())
+
+
 def lower_left(state_directory: str, stop: Stop) -> Outcome:
     """Move the announced addresses to the drain interface. The local routes stay, as in a drain.
 
@@ -86,8 +99,7 @@ def lower_left(state_directory: str, stop: Stop) -> Outcome:
             for address, name in placement.found().items()
             if name is not None
         }
-        # Without addresses, as in another network namespace, `place` would only empty the record.
-        return placement.place(wanted) if wanted else Outcome()
+        return placement.place(wanted)
 
 
 def withdraw_left(state_directory: str) -> tuple[Outcome, bool]:

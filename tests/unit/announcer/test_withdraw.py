@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from keepalive_py.announcer import left_addresses
+from keepalive_py.announcer.status_file import Stop
 from keepalive_py.cli import ctl
 from keepalive_py.cli.commands.announcer import vips
 from keepalive_py.kernel.address_ownership import Ownership
@@ -78,6 +79,17 @@ def test_withdraw_waits_for_the_outcome_of_a_restart(taken, monkeypatch, tmp_pat
     words = ["announcer", "withdraw", "--state-directory", str(tmp_path), "--unless-restarted=a.service"]
     assert ctl.main(words) == 0
     assert taken == ([VIP] if goes else [])
+
+
+@pytest.mark.parametrize("drain_interface", ["kadrain", ""])
+def test_the_record_of_a_daemon_in_another_network_namespace_stays(monkeypatch, tmp_path, drain_interface):
+    Ownership(str(tmp_path)).claim([(VIP, "kavip")])
+    monkeypatch.setattr(vips, "RESTART_TIME", 0)
+    monkeypatch.setattr(vips, "last_stop", lambda _: Stop(0, "kavip", drain_interface, False))
+    assert ctl.main(["announcer", "withdraw", "--state-directory", str(tmp_path), "--unless-restarted"]) == 0
+    ownership = Ownership(str(tmp_path))
+    ownership.load()
+    assert ownership.owns(VIP, "kavip")
 
 
 def settings(unit: str) -> dict[str, Any]:
