@@ -220,7 +220,7 @@ def stop_and_withdraw(turn):
     with turn.new_daemon():
         stopped_at = time.time()
         turn.node.shell("systemctl stop keepalive-py")
-        turn.node.shell("systemctl start keepalive-py-withdraw")
+        turn.node.shell("keepalive-ctl announcer withdraw")  # after a stop, the unit only lowers the routes
         turn.wait_attracting()
         turn.died_at = stopped_at
         turn.node.shell("systemctl start keepalive-py")
