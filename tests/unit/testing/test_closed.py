@@ -120,7 +120,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "client_address/component.py", "probing/calculator.py", "probing/child_end.py",
         "python_checks/calling.py", "python_checks/forked_runs.py",
         "system/succession.py", "system/tasks.py", "control/http/unix_socket.py", "python_checks/worker.py",
-        "system/disk.py", "system/log_handlers.py",
+        "system/disk.py", "system/log_handlers.py", "system/threads.py",
         "system/subprocesses.py",  # it sets the niceness of its own thread
     }  # fmt: skip
 
