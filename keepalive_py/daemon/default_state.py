@@ -11,7 +11,6 @@ from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.stored_data import owner_of
-from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.options import STATE_VARIABLE, state_path
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -31,19 +30,21 @@ def load_with_default_state(options: Options) -> LoadedConfig:
         files = loaded.instead_of or loaded
         # The files can choose another pid file, and a generation of other files is another daemon's.
         is_ours = _has_default_pid_file(options, files.settings) and files.capture.main == loaded.capture.main
-        if is_ours and not _is_in_use(options):
+        if is_ours and not _belongs_to_another():
             return loaded
         del os.environ[STATE_VARIABLE]
     return load_at_start(options)
 
 
-def _is_in_use(options: Options) -> bool:
-    """Tell whether another daemon runs that has named the directory, as our unit does with any pid file."""
+def _belongs_to_another() -> bool:
+    """Tell whether a daemon with another pid file has named the directory, as our unit does with any.
+
+    That daemon need not run: at a boot, it may only start after this one.
+    """
     owner = owner_of(StateDirectory(STATE_DIRECTORY, read_only=True))
-    if owner is None or owner.state_directory != STATE_DIRECTORY or not owner.control:
+    if owner is None or owner.state_directory != STATE_DIRECTORY:
         return False
-    # With our own socket, it is the previous process of this daemon, which may still be stopping.
-    return owner.control != paths(options, GlobalDefs()).control and find_listener(owner.control) is not None
+    return owner.pid_file not in ("", paths(Options(), GlobalDefs()).pid)
 
 
 def _has_default_pid_file(options: Options, settings: GlobalDefs) -> bool:

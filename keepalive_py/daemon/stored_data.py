@@ -20,6 +20,7 @@ from typing import ClassVar, Final, cast
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY, BgpAnnouncer
 from keepalive_py.config.model import Config
+from keepalive_py.daemon.paths import Paths
 from keepalive_py.daemon.reload import generations
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.problem import Problem
@@ -28,7 +29,7 @@ from keepalive_py.system import disk, log
 from keepalive_py.system.atomic_write import remove_drafts
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, typed
+from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
@@ -40,33 +41,37 @@ OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer, an
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The control socket and the state directory of a daemon; "" for none."""
+    """The control socket, the state directory and the pid file of a daemon; "" for none."""
 
     control: str
     state_directory: str
+    pid_file: str = ""  # 0.10.0 does not record it
+
+
+def _parse_owner(saved: Json) -> Owner:
+    pid_file = typed(saved.get("pid_file", ""), str)
+    return Owner(typed(saved["control"], str), typed(saved["state_directory"], str), pid_file)
 
 
 def owner_of(directory: StateDirectory) -> Owner | None:
     """Return the daemon that last used an announcer's directory, for commands that know only that path."""
-    return directory.load(
-        OWNER, lambda saved: Owner(typed(saved["control"], str), typed(saved["state_directory"], str))
-    )
+    return directory.load(OWNER, _parse_owner)
 
 
 class StoredData(Component):
     """The component that retries writes, reports bad files, and records the `Owner`.
 
-    `control` is the path of the daemon's control socket, or None. `state` is false if the daemon has no state
-    directory.
+    `state` is false if the daemon has no state directory.
     """
 
     name: ClassVar[str] = "stored data"
 
-    def __init__(self, state: StateDirectory, control: str | None, history: ConfigHistory) -> None:
+    def __init__(self, state: StateDirectory, paths: Paths, history: ConfigHistory) -> None:
         self._state = state
         self._history = history
         self._retries: asyncio.Task[None] | None = None
-        self._owner = Owner(absolute_path(control) if control else "", state.path)
+        control = absolute_path(paths.control) if paths.control else ""
+        self._owner = Owner(control, state.path, paths.pid)
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
         self._unreadable: dict[str, list[UnreadableFile]] = {}  # by directory, at its last listing

@@ -33,9 +33,9 @@ def start(box, options="", control="/run/keepalive_py/control.sock"):
     box.wait(f"{CTL} servers --control {control}")
 
 
-def stop(box):
-    box.run("kill $(cat /run/keepalived.pid)")
-    box.wait("test ! -e /run/keepalived.pid")
+def stop(box, pid_file="/run/keepalived.pid"):
+    box.run(f"kill $(cat {pid_file})")
+    box.wait(f"test ! -e {pid_file}")
 
 
 def test_a_disabled_server_stays_out_after_a_restart(box):
@@ -55,11 +55,14 @@ def test_a_daemon_with_another_pid_file_saves_nothing(box, options, settings):
     assert box.run("ls /var/lib") == ""
 
 
-def test_the_directory_of_another_running_daemon_is_not_taken(box):
+@pytest.mark.parametrize("is_running", [True, False])
+def test_the_directory_of_another_daemon_is_not_taken(box, is_running):
     box.write("/etc/other.conf", "instance other\n" + SERVICE)
     control = "/run/keepalive_py/control_other.sock"
     start(box, "-f /etc/other.conf --state-directory /var/lib/keepalive_py", control)
     box.run(f"{CTL} disable 192.0.2.11 --control {control}")
+    if not is_running:
+        stop(box, "/run/keepalived/keepalived_other.pid")
     start(box)
     assert json.loads(box.run(f"{CTL} overrides --json"))["overrides"] == []
 
