@@ -50,8 +50,8 @@ class VirtualClock:
     `now` is the time of the loop in seconds, and `elapsed` the seconds since the clock was created.
 
     If a reload or stop has to wait, as for a drain, it advances the clock by that time. Pass other work that
-    waits for the daemon to `run`, such as a reload through `Control`. A test fails after 10 s in which
-    nothing happens.
+    waits for the daemon to `run`, such as a reload through `Control`. A test that sleeps or waits for
+    `Control` fails after 10 s in which nothing happens, and any other after five minutes.
 
     Before it moves on, the clock waits for real work: up to 30 s for `asyncio.to_thread`, and up to a second
     for a MISC_CHECK, for the reply to a check, mail or webhook, and for a thread that the test itself has

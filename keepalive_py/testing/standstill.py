@@ -13,7 +13,11 @@ from typing import Any, Final
 
 __all__ = ["Standstill"]
 
-TIMEOUT: Final = 10.0  # real seconds
+TIMEOUT: Final = 10.0  # real seconds for a sleep, or for a request to a daemon
+# Any other wait may be for real work that cannot be seen from here, such as a database's. It gets this many
+# times as long.
+PATIENCE: Final = 30
+CLIENT: Final = "keepalive_py.library.control."
 SLEEPS: Final = "asyncio.sleep() never ends on the virtual clock: write `await lb.advance(seconds)` instead"
 WAITS: Final = (
     "the test waits, and nothing advances the virtual clock: write `await virtual_clock.run(...)` around "
@@ -53,8 +57,17 @@ class Standstill:
         may_end = not is_sleep and (has_traffic or has_process or self._has_threads())
         if may_end or awaited is not self._awaited or self._loop.time() != self._virtual_time:
             self._awaited, self._virtual_time, self._since = awaited, self._loop.time(), time.monotonic()
-        elif awaited is not None and not awaited.done() and time.monotonic() - self._since > TIMEOUT:
-            awaited.set_exception(RuntimeError(SLEEPS if is_sleep else WAITS))
+        elif awaited is not None and not awaited.done():
+            limit = TIMEOUT if is_sleep or _has_request(self._loop) else TIMEOUT * PATIENCE
+            if time.monotonic() - self._since > limit:
+                awaited.set_exception(RuntimeError(SLEEPS if is_sleep else WAITS))
+
+
+def _has_request(loop: asyncio.AbstractEventLoop) -> bool:
+    """Return whether a task waits in a method of `Control`."""
+    return any(
+        name.startswith(CLIENT) for task in asyncio.all_tasks(loop) for name in _waiting_functions(task)
+    )
 
 
 def _test_and_awaited_tasks(loop: asyncio.AbstractEventLoop) -> Iterator[Any]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -33,7 +34,8 @@ async def control(tmp_path, live_daemon, virtual_clock):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("wrap", [lambda call: call, asyncio.create_task, asyncio.gather])
-async def test_a_reload_that_waits_for_the_clock_fails_with_the_remedy(control, wrap):
+async def test_a_reload_that_waits_for_the_clock_fails_with_the_remedy(control, wrap, monkeypatch):
+    monkeypatch.setattr(standstill, "PATIENCE", float("inf"))
     with pytest.raises(RuntimeError, match=r"virtual_clock\.run"):
         await wrap(control.reload())
 
@@ -48,3 +50,18 @@ async def test_a_thread_or_a_process_may_take_longer(virtual_clock):
     await asyncio.to_thread(time.sleep, 0.3)
     process = await asyncio.create_subprocess_exec("sleep", "0.3")
     assert await process.wait() == 0
+
+
+@pytest.mark.slow
+async def test_so_may_work_that_the_clock_cannot_see(virtual_clock):
+    with ThreadPoolExecutor() as pool:
+        assert await asyncio.wrap_future(pool.submit(time.sleep, 0.3)) is None
+    process = await asyncio.create_subprocess_exec("sleep", "0.3")
+    assert await asyncio.gather(process.wait()) == [0]
+
+
+@pytest.mark.slow
+async def test_any_other_endless_wait_fails_later(virtual_clock, monkeypatch):
+    monkeypatch.setattr(standstill, "PATIENCE", 2)
+    with pytest.raises(RuntimeError, match="nothing advances"):
+        await asyncio.Event().wait()
