@@ -14,7 +14,9 @@ from until import until
 
 from keepalive_py.client.api import RequestRejected
 from keepalive_py.client.blocking import Client
+from keepalive_py.cluster.bundles import Bundle
 from keepalive_py.cluster.registrations import SERVER
+from keepalive_py.cluster.shared_files import Unfit
 
 SEVERAL = ("shared.conf", "teams/*.conf")
 MAIN = "include teams/*.conf\ninclude own.conf\n"
@@ -305,3 +307,35 @@ async def test_the_parts_of_a_template_go_back_together(nodes):
     template.write_text(service(99) + template.read_text())  # not shared, so the undo leaves it out
     assert await node.ctl("cluster", "config", "undo") == 0
     assert (await weights(node), (home / "parts/blog.j2").exists()) == ({10: 1}, False)
+
+
+async def test_the_nodes_go_back_from_several_files_to_a_single_one(form, nodes, start):
+    first, second = await form(SEVERAL, SEVERAL)
+    await nodes.stop("lvs1")
+    first = await start("lvs1", ["shared.conf"])
+    await all_present([first, second])
+    write(first, "shared.conf", MAIN + service(30))
+    assert await put(first) == 0
+    assert (files(second), await weights(second)) == (FIRST, {10: 1, 11: 1, 30: 1})
+    assert await first.ctl("cluster", "config", "undo") == 1  # its one line does not cover that version
+    assert files(first) == files(second) == FIRST
+
+
+async def test_a_link_among_the_files_stays_and_its_removal_spares_the_target(form):
+    first, second = await form(SEVERAL, SEVERAL)
+    link, target = second.directory / "teams/blog.conf", second.directory / "blog.txt"
+    link.rename(target)
+    link.symlink_to(target)
+    write(first, "teams/blog.conf", service(11, 5))
+    assert await put(first) == 0
+    assert (link.is_symlink(), await weights(second)) == (True, {10: 1, 11: 5})
+    (first.directory / "teams/blog.conf").unlink()
+    assert await put(first, "--yes") == 0
+    assert (link.is_symlink(), target.read_text(), await weights(second)) == (False, service(11, 5), {10: 1})
+
+
+async def test_no_name_in_a_version_leads_out_of_the_shared_files(form):
+    [node] = await form((*SEVERAL, "*/*.conf"))
+    for name in ("../a.conf", "teams/../a.conf", "teams/../../a.conf", f"{node.directory.parent}/a.conf"):
+        with pytest.raises(Unfit, match="no `config_file` of this node matches"):
+            await node.membership._rollout.files.unpack(Bundle((name,), {name: b""}).encode())
