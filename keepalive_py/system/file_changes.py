@@ -17,7 +17,6 @@ import stat
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from keepalive_py.config.redact import has_secret
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import write_atomic
@@ -30,8 +29,7 @@ __all__ = ["FileChange", "exchange", "require_whole", "text_of", "undo_unfinishe
 
 DIRECTORY: Final = "file_change"  # in the state directory; it is locked while it has a journal in use
 JOURNAL: Final = Format(f"{DIRECTORY}/journal.json", 1)
-NEW_FILE_MODE: Final = 0o644
-NEW_SECRET_MODE: Final = 0o600
+NEW_FILE_MODE: Final = 0o600  # any text may be a secret, such as a key or the value of a variable
 NEW_DIRECTORY_MODE: Final = 0o755
 
 _unfinished: set[str] = set()  # the state directories whose journal this process has failed to undo
@@ -130,7 +128,7 @@ def replace_content(path: str, content: bytes | None, *, durable: bool) -> None:
         status = os.stat(path)
         mode, owner = stat.S_IMODE(status.st_mode), (status.st_uid, status.st_gid)
     except FileNotFoundError:
-        mode, owner = NEW_SECRET_MODE if has_secret(decode_text(content)) else NEW_FILE_MODE, None
+        mode, owner = NEW_FILE_MODE, None
         make_directory(os.path.dirname(path), NEW_DIRECTORY_MODE)
     target = os.path.realpath(path) if os.path.islink(path) else path
     write_atomic(target, content, mode=mode, owner=owner, durable=durable)

@@ -154,4 +154,12 @@ def test_a_new_directory_can_be_entered_whatever_the_umask(files):
         exchange(files.state, {str(path): FileChange(None, service(5))})
     finally:
         os.umask(before)
-    assert [stat.S_IMODE(each.stat().st_mode) for each in (path.parent, path)] == [0o755, 0o644]
+    assert [stat.S_IMODE(each.stat().st_mode) for each in (path.parent, path)] == [0o755, 0o600]
+
+
+@pytest.mark.parametrize("text", [b"$WORD=Xyzzy\n", b"-----BEGIN PRIVATE KEY-----\n", b"word: Xyzzy\n"])
+def test_only_its_owner_reads_a_new_file_and_an_old_one_keeps_its_mode(files, text):
+    old, new = files.teams / "a.conf", files.teams / "new"
+    old.chmod(0o664)
+    exchange(files.state, {str(old): FileChange(OLD["a.conf"], text), str(new): FileChange(None, text)})
+    assert [stat.S_IMODE(each.stat().st_mode) for each in (old, new)] == [0o664, 0o600]
