@@ -27,8 +27,9 @@ def state_reason(server: Row) -> str:
         return failed_check(server)
     if server["suppressed"]:
         return f"flapping: penalty {server['penalty']:.1f}"
-    if server["override"] is not None:
-        return override_author(server["override"])
+    if override := server["override"]:
+        weight = f"weight {override['weight']} " if override["action"] == "weight" else ""
+        return weight + override_author(override)
     if server["state"] == "waiting" and server.get("awaits_dns"):
         return "DNS has not replied since the start"
     if reason := idle_reason(server):

@@ -39,8 +39,9 @@ DRAIN = {"action": "drain", "by": "root", "reason": "new kernel", "created_at": 
         ({"alive": False, "state": "down"}, "down"),
         ({"alive": False, "state": "kept"}, "kept"),
         ({"state": "suppressed"}, "suppressed"),
-        ({"slow_start_percent": 40}, "starting"),
-        ({"override": {"action": "drain"}, "slow_start_percent": 40}, "drained"),
+        ({"slow_start_percent": 40, "override": {"action": "weight"}, "departure": "standing_in"}, "up"),
+        ({"state": "drained"}, "drained"),
+        ({"alive": False, "state": "drained"}, "down"),
         ({"state": "waiting"}, "waiting"),
     ],
 )
@@ -81,6 +82,7 @@ def test_a_service_whose_servers_operators_took_is_not_well() -> None:
         ({"effective_weight": 0, "configured_weight": 0}, ""),
         ({"suppressed": True, "penalty": 3.24}, "flapping: penalty 3.2"),
         ({"override": DRAIN}, "by root: new kernel"),
+        ({"override": {**DRAIN, "action": "weight", "weight": 5}}, "weight 5 by root: new kernel"),
         ({"state": "waiting"}, "the sorry server is in use, or the result of a check is awaited"),
         ({"slow_start_percent": 40}, "slow start, 40 %"),
     ],
@@ -91,5 +93,6 @@ def test_why_a_server_is_so(more: dict[str, object], words: str) -> None:
 
 def test_since_when() -> None:
     """A server that was drained just now was up for long before."""
-    assert state_age({**UP, "override": {**DRAIN, "created_at": time.time() - 5}}) == pytest.approx(5, abs=1)
+    drained = {**UP, "state": "drained", "override": {**DRAIN, "created_at": time.time() - 5}}
+    assert state_age(drained) == pytest.approx(5, abs=1)
     assert state_age({**UP, "alive": False, "state": "drained", "override": DRAIN}) == 60.0

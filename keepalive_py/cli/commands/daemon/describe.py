@@ -15,11 +15,8 @@ from keepalive_py.client.override_lines import (
 
 Row = dict[str, Any]
 
-
-# The colour and the word for the states that the daemon gives a server. All others are yellow. "kept" is a
-# server that is down but stays in the pool; "suppressed" is one that is out because it flaps.
-STATES = {"up": ("green", "up"), "standby": ("green", "standby")}
-STATES |= {state: ("red", state) for state in ("down", "kept", "ejected", "closed")}
+# The colours of the states of a server. All others are yellow.
+COLOURS = {"up": "green", "standby": "green"} | dict.fromkeys(("down", "kept", "ejected", "closed"), "red")
 
 
 def service_address(service: Row) -> str:
@@ -70,26 +67,16 @@ def uses_backups(service: Row) -> bool:
 
 
 def server_state(server: Row) -> tuple[str, str]:
-    """Return the state of a server as it is shown, which refines the daemon's state.
-
-    A server that is up shows its override, that it is only retained (its source has dropped it), or its slow
-    start. A drained or disabled server whose checks fail is shown as down.
-    """
+    """Return the colour and the state of a server. One that is taken out shows as down if its checks fail."""
     state = server["state"]
-    if state == "up" and server["override"] is not None:
-        return "yellow", OVERRIDE_STATES[server["override"]["action"]]
-    if state == "up" and server.get("departure"):
-        return "yellow", "retained"
-    if state == "up" and server["slow_start_percent"] < 100:
-        return "yellow", "starting"
     if state in ("drained", "disabled") and not server["alive"]:
-        return STATES["down"]
-    return STATES.get(state, ("yellow", state))
+        state = "down"
+    return COLOURS.get(state, "yellow"), state
 
 
 def state_age(server: Row) -> float:
     """Return how many seconds ago the server came to the state of `server_state`."""
-    if server["override"] is not None and server_state(server)[1] in OVERRIDE_STATES.values():
+    if server["override"] is not None and server_state(server)[1] in ("drained", "disabled"):
         return max(0.0, time.time() - float(server["override"]["created_at"]))
     if server["state"] == "ejected":
         return max(0.0, time.time() - float(server["clients"]["ejection"]["ejected_at"]))
