@@ -149,6 +149,38 @@ def test_another_node_shares_a_service_only_at_the_same_position() -> None:
     assert (other.where.file, other.where.line) == ("lb2.conf", 2)
 
 
+def numbered(number: int, line: str = "") -> str:
+    return SERVICE.format(number=number, algorithm="rr", weight=1, line=line)
+
+
+def reused(before: str, after: str) -> list[bool]:
+    """Tell for each service of `after` whether a reload keeps its object, and compare with a new reading."""
+    first = read(before, "", "", KnownBlocks())
+    second, fresh = read(after, "", "", first.known), read(after, "", "", None)
+    assert (second.config, second.diagnostics) == (fresh.config, fresh.diagnostics)
+    return [any(new is old for old in first.config.virtual_servers) for new in second.config.virtual_servers]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        numbered(1).removesuffix("\n") + " # end of the shop\n",
+        numbered(1, "#include old.conf"),
+        numbered(1, "weight 2 ! includes the spare"),
+        numbered(1, "HTTP_GET {\n url {\n path /includes/health.php\n }\n }"),
+    ],
+    ids=["after the brace", "include", "word", "path"],
+)
+def test_comments_and_paths_keep_no_service_out_of_the_cache(text: str) -> None:
+    assert reused(text, text) == [True]
+
+
+def test_an_include_after_a_quoted_comment_sign_is_read_again() -> None:
+    text = numbered(1, 'MISC_CHECK { misc_path "/bin/true #" } include part.conf')
+    first = read(text, "", "weight 7", KnownBlocks())
+    assert read(text, "", "weight 8", first.known).config.virtual_servers[0].real_servers[1].weight == 8
+
+
 SIDE_LINES = (
     "slow_start 10",
     "slow_start 20",
