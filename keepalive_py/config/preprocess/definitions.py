@@ -93,23 +93,23 @@ class Definitions:
         self._config_id = config_id
         self._environment = environment
         self._random = random
-        self._snapshot: Mapping[str, Definition] | None = None
+        self._consulted: set[str] = set()
 
     def define(self, name: str, definition: Definition) -> None:
         self._defined[name] = definition
-        self._snapshot = None
 
     def set(self, name: str, value: str) -> None:
         self.define(name, Definition((value,)))
 
-    def snapshot(self) -> Mapping[str, Definition]:
-        """Return a copy that later definitions do not change.
+    @property
+    def by_name(self) -> Mapping[str, Definition]:
+        return self._defined
 
-        The same object is returned until the next definition, so callers can compare snapshots by identity.
-        """
-        if self._snapshot is None:
-            self._snapshot = dict(self._defined)
-        return self._snapshot
+    def take_consulted(self) -> dict[str, Definition | None]:
+        """Return the names that references have asked for since the last call, with their present values."""
+        consulted = {name: self._defined.get(name) for name in self._consulted}
+        self._consulted.clear()
+        return consulted
 
     def names(self) -> list[str]:
         return [*self._defined, *_PREDEFINED]
@@ -181,6 +181,7 @@ class Definitions:
 
     def _resolve(self, match: re.Match[str], directory: str) -> Definition | None:
         name = _name(match)
+        self._consulted.add(name)
         arguments = match["arguments"]
         if arguments is None and name in self._defined:
             return self._defined[name]

@@ -141,8 +141,11 @@ class LineReader:
 
     @property
     def definitions(self) -> Mapping[str, Definition]:
-        """The definitions so far. The mapping does not change; a further definition makes a new one."""
-        return self._definitions.snapshot()
+        """The definitions so far."""
+        return self._definitions.by_name
+
+    def take_consulted(self) -> dict[str, Definition | None]:
+        return self._definitions.take_consulted()
 
     def source_lines(self, line: LogicalLine) -> list[str] | None:
         """Return all lines of the file that `line` was just read from, or None if a sequence or a definition

@@ -181,6 +181,29 @@ def test_an_include_after_a_quoted_comment_sign_is_read_again() -> None:
     assert read(text, "", "weight 8", first.known).config.virtual_servers[0].real_servers[1].weight == 8
 
 
+@pytest.mark.parametrize(
+    ("definitions", "expected"),
+    [
+        ("$NEW=1\n$A=2\n$B=$C\n$C=3\n", [True, True, True]),
+        ("$A=5\n$B=$C\n$C=3\n", [False, True, True]),
+        ("$A=2\n$B=$C\n$C=5\n", [True, False, True]),
+        ("$A=2\n$B=$C\n$C=3\n$LATE=x\n", [True, True, False]),
+        ("$A=2\n$B=$C\n$C=3\n$HERE=${_PWD}\n", [True, True, True]),
+    ],
+)
+def test_a_definition_concerns_only_the_services_that_use_it(definitions: str, expected: list[bool]) -> None:
+    lines = ("weight $A", "weight $B", "HTTP_GET {\n url {\n path /$LATE\n }\n }")
+    services = "".join(numbered(number, line) for number, line in enumerate(lines, 1))
+    assert reused("$A=2\n$B=$C\n$C=3\n" + services, definitions + services) == expected
+
+
+def test_services_with_one_text_are_told_apart_by_their_resolved_first_line() -> None:
+    body = numbered(1).replace("10.0.0.1", "$VIP")
+    text = "".join(f"$VIP=10.0.0.{number}\n{body}" for number in (1, 2, 3))
+    assert reused(text, text.replace("=10.0.0.2", "=10.0.0.9")) == [True, False, True]
+    assert [*map(len, read(text, "", "", KnownBlocks()).known.by_first_line.values())] == [1, 1, 1]
+
+
 SIDE_LINES = (
     "slow_start 10",
     "slow_start 20",
