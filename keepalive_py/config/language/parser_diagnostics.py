@@ -111,7 +111,8 @@ class ParserDiagnostics:
         self.language = language
         self.diagnostics = diagnostics
         self.is_side_file = is_side_file
-        self._reported_notes: set[str] = set()
+        self.reported_notes: set[str] = set()
+        self.notes_of_block: set[str] = set()  # also the repeated ones; the parser clears it
         self._unknown_words = 0
         # The first block in which a top-level block was found. It probably lacks its `}` (see `unclosed`).
         self._probably_unclosed: Draft | None = None
@@ -148,8 +149,9 @@ class ParserDiagnostics:
 
     def note(self, line: LogicalLine, code: str, summary: str, *notes: str, keyword: str = "") -> None:
         """Add a note, once for each summary."""
-        if summary not in self._reported_notes:
-            self._reported_notes.add(summary)
+        self.notes_of_block.add(summary)
+        if summary not in self.reported_notes:
+            self.reported_notes.add(summary)
             self.diagnostics.discard_recording()  # another block may be the first next time
             note = Diagnostic(Severity.NOTE, code, summary, line.span, notes=notes, keyword=keyword)
             self.diagnostics.add(note)

@@ -106,8 +106,7 @@ def test_the_model_after_random_edits_is_that_of_a_new_reading(seed: int) -> Non
         node = dice.choice(["lb1", "lb2"])
         loaded, fresh = read(text, side, part, known, node), read(text, side, part, None, node)
         assert loaded.config == fresh.config
-        problems = [(each.code, each.summary, each.subject) for each in fresh.diagnostics if each.exit_class]
-        assert [(x.code, x.summary, x.subject) for x in loaded.diagnostics if x.exit_class] == problems
+        assert loaded.diagnostics == fresh.diagnostics
         assert loaded.known is not None
         found += len(loaded.known.ids & known.ids)
         known = loaded.known
@@ -202,6 +201,23 @@ def test_services_with_one_text_are_told_apart_by_their_resolved_first_line() ->
     text = "".join(f"$VIP=10.0.0.{number}\n{body}" for number in (1, 2, 3))
     assert reused(text, text.replace("=10.0.0.2", "=10.0.0.9")) == [True, False, True]
     assert [*map(len, read(text, "", "", KnownBlocks()).known.by_first_line.values())] == [1, 1, 1]
+
+
+def test_a_note_passes_to_the_next_service_that_needs_it() -> None:
+    first, *others = (numbered(number).replace("lb_kind", "slow_start 10\n lb_kind") for number in (1, 2, 3))
+    assert reused(first + "".join(others), "".join(others)) == [False, True]
+
+
+def test_a_clash_names_the_present_line_of_a_service_that_has_moved() -> None:
+    shop, mail = (numbered(1).replace("lb_kind", f"name {name}\n lb_kind") for name in ("shop", "mail"))
+    before = numbered(2).replace("lb_kind", "name news\n lb_kind")
+    reused(before + shop, before + mail + shop)
+
+
+def test_a_service_that_moves_to_another_file_names_that_file() -> None:
+    first = read(numbered(1), "", "", KnownBlocks())
+    moved = read("include part.conf\n", "", numbered(1), first.known)
+    assert moved.config.virtual_servers[0].where.file == "part.conf"
 
 
 SIDE_LINES = (
