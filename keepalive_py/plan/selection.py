@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Hashable, Iterable, Iterator
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final
 
@@ -129,22 +129,38 @@ class ServiceIndex:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        # The positions of the virtual servers, by name and by address. Groups and marks have None.
-        self._positions: dict[str | Address | None, list[int]] = {}
+        self._positions: dict[Hashable, list[int]] = {}  # of the virtual servers, by their `_keys`
         for position, vs in enumerate(config.virtual_servers):
-            address = None if vs.endpoint is None else vs.endpoint.address
-            self._positions.setdefault(address, []).append(position)
-            if vs.name:
-                self._positions.setdefault(vs.name, []).append(position)
+            for key in filter(None, self._keys(vs)):
+                self._positions.setdefault(key, []).append(position)
+
+    def _keys(self, vs: VirtualServer) -> Iterator[Hashable]:
+        """Yield the parts of a name that may select `vs`. For a range of addresses, that is the port."""
+        yield from (vs.name, vs.group, vs_name(vs).lower())
+        if vs.endpoint is not None:
+            yield from (vs.endpoint.address, (vs.endpoint.address, vs.endpoint.port))
+        group = self._config.groups.get(vs.group or "")
+        for member in group.members if group else ():
+            if (addresses := member.addresses) is None:
+                yield f"fwm {member.fwmark}"
+            else:
+                yield addresses.first if addresses.first == addresses.last else None, member.port
 
     def find(self, text: str) -> list[int]:
         """Return the positions of the virtual servers that `text` selects."""
         wanted = parse_name(text)
-        candidates: set[int] = set()
-        for key in (wanted.name, wanted.address, None):
-            candidates.update(self._positions.get(key, ()))
-        services = self._config.virtual_servers
-        return [each for each in sorted(candidates) if is_service(services[each], text, self._config)]
+        names = (
+            wanted.name,
+            wanted.group,
+            wanted.name.lower(),
+            wanted.in_table.lower().removesuffix(" ipv6"),
+        )
+        location = wanted.address if wanted.port is None else (wanted.address, wanted.port)
+        keys = (*names, location, (None, wanted.port))
+        positions = sorted({position for key in keys for position in self._positions.get(key, ())})
+        candidates = tuple(self._config.virtual_servers[position] for position in positions)
+        config = replace(self._config, virtual_servers=candidates)  # `is_service` searches them for a rival
+        return [each for each, vs in zip(positions, candidates, strict=True) if is_service(vs, text, config)]
 
 
 def is_server(vs: VirtualServer, endpoint: Endpoint, text: str) -> bool:

@@ -16,8 +16,9 @@ from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.status.snapshot import location
 from keepalive_py.health.messages.names import vs_label, vs_name
 from keepalive_py.net import parse_address
+from keepalive_py.plan import selection
 from keepalive_py.plan.desired import slots
-from keepalive_py.plan.selection import is_service
+from keepalive_py.plan.selection import ServiceIndex, is_service
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 
@@ -83,6 +84,7 @@ def test_every_spelling_that_is_printed_selects_its_service_alone():
             assert [other for other in config.virtual_servers if is_service(other, text, config)] == [vs], (
                 text
             )
+            assert ServiceIndex(config).find(text) == [config.virtual_servers.index(vs)], text
 
 
 @pytest.mark.parametrize(
@@ -102,6 +104,27 @@ def test_a_member_selects_its_group_only_if_it_is_no_service_of_its_own(text, se
     )
 
     assert [vs_name(vs) for vs in config.virtual_servers if is_service(vs, text, config)] == [selected]
+    assert [vs_name(config.virtual_servers[at]) for at in ServiceIndex(config).find(text)] == [selected]
+
+
+@pytest.mark.parametrize(
+    ("head", "name"),
+    [
+        ("group g{}", "10.0.0.7:80"),
+        ("group g{}", "g7"),
+        ("fwmark {}", "FWM 7"),
+        ("10.9.0.1 {}", "10.9.0.1:7"),
+    ],
+)
+def test_the_index_compares_a_name_with_few_services(head, name, monkeypatch):
+    block = "virtual_server_group g{0} {{\n 10.0.0.{0} 80\n}}\nvirtual_server {1} {{\n {2}\n}}\n"
+    body = "protocol TCP\n real_server 10.1.0.9 80 { }"
+    index = ServiceIndex(config_of("".join(block.format(n, head.format(n), body) for n in range(1, 21))))
+    compared = []
+    monkeypatch.setattr(selection, "is_service", lambda *given: compared.append(given) or is_service(*given))
+
+    assert index.find(name) == [6]
+    assert len(compared) <= 2
 
 
 @pytest.mark.parametrize("text", ["Shop", "sho", "UDP 10.0.0.1:80", "10.0.1.5", "10.0.1.8:25", "FWM 7 IPv6"])
