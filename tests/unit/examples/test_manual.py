@@ -54,7 +54,7 @@ def test_the_tests_behind_the_promises_exist():
     assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
-@pytest.mark.parametrize(("name", "words"), [("services.md", SCHEDULERS), ("commands.md", TYPES)])
+@pytest.mark.parametrize(("name", "words"), [("services.md", SCHEDULERS), ("templates.md", TYPES)])
 def test_each_scheduler_and_type_of_value_is_named(name, words):
     assert [word for word in words if f"`{word}`" not in page(name)] == []
 

@@ -20,7 +20,7 @@ def test_its_test_passes_as_it_stands(tmp_path):
 
 
 def test_each_example_has_its_row():
-    rows = re.findall(r"(?m)^\| \[(\w+)\]", (ROOT / "examples/README.md").read_text())
+    rows = re.findall(r"(?m)^\| \[([\w-]+)\]", (ROOT / "examples/README.md").read_text())
     directories = (each.name for each in (ROOT / "examples").iterdir() if each.is_dir())
     assert sorted(rows) == sorted(directories)
 
