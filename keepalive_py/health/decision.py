@@ -136,12 +136,17 @@ def tier_of(service: ServiceState) -> Tier:
     2. BOTH: a backup is usable, and otherwise kept servers or the sorry server would have to serve.
     3. SORRY: there is a sorry server, and the quorum is lost or no primary is usable.
     4. PRIMARY.
+
+    A primary that awaits its check does not take the clients back from the backups or the sorry server.
     """
     vs = service.vs
-    lacks_primaries = not service.quorum_up or service.primaries + service.kept == 0
+    primaries = service.primaries
+    if service.awaiting[False] and service.has_stand_in:
+        primaries -= service.awaiting[False]
+    lacks_primaries = not service.quorum_up or primaries + service.kept == 0
     wants_sorry = lacks_primaries and _has_sorry_server(service)
     if service.backups:
-        unusable_primaries = service.size - service.primaries
+        unusable_primaries = service.size - primaries
         if unusable_primaries * 100 >= vs.failover_threshold * service.size:
             return Tier.BACKUP
         if service.kept or wants_sorry:
@@ -152,7 +157,7 @@ def tier_of(service: ServiceState) -> Tier:
 def state_and_weight(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
-    if weight and server.awaited and service.has_proven_server(is_backup=server.rs.is_backup):
+    if weight and server.awaited and service.can_spare(is_backup=server.rs.is_backup):
         # A server that an override has left in the table stays there, with its connections.
         state, weight = State.WAITING, 0 if server.returns_from in (Action.DRAIN, Action.WEIGHT) else None
     # `removes_idle` marks a persistent service on DPVS, which would drop the new connections of a server's

@@ -303,13 +303,23 @@ class ServiceState:
         usable = self.backups if is_backup else self.primaries + self.kept
         return usable > self.awaiting[is_backup]
 
+    @property
+    def has_stand_in(self) -> bool:
+        """Whether backups or the sorry server serve, and can go on while primaries await their checks."""
+        tier = self.reported_tier
+        return tier is Tier.SORRY or (tier.has_backups and self.has_proven_server(is_backup=True))
+
+    def can_spare(self, *, is_backup: bool) -> bool:
+        """Return whether others serve in place of the primaries, or the backups, that await a check."""
+        return self.has_proven_server(is_backup=is_backup) or (not is_backup and self.has_stand_in)
+
     def end_needless_waits(self) -> None:
         """End the wait of servers that get clients for lack of others.
 
         Otherwise the first of them to pass its check would push the rest out of the table again.
         """
         for is_backup in (False, True):
-            if self.awaiting[is_backup] and not self.has_proven_server(is_backup=is_backup):
+            if self.awaiting[is_backup] and not self.can_spare(is_backup=is_backup):
                 for server in self.servers:
                     if server.awaited and server.rs.is_backup == is_backup:
                         server.set_awaited(())

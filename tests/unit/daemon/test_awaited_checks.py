@@ -2,7 +2,8 @@
 
 import pytest
 
-from keepalive_py.health.verdict import Passed
+from keepalive_py.health.decision import tier_of
+from keepalive_py.health.verdict import Failed, Passed, Reason
 
 A, B, C = (f"10.0.0.{number}:80" for number in (1, 2, 3))
 TCP = "TCP_CHECK {;retry 0;}"
@@ -84,4 +85,32 @@ async def test_the_only_server_returns_at_once(mock_daemon, monkeypatch):
     lb = await start(mock_daemon, monkeypatch, config(1))
     await lb.drain(A)
     await lb.undrain(A)
+    assert list((await lb.table()).values()) == [{A: 1}]
+
+
+@pytest.mark.parametrize("action", ["drain", "disable"])
+@pytest.mark.parametrize("stand_in", ["backup_real_server 10.0.0.2 80 {\n}", "sorry_server 10.0.0.2 80"])
+@pytest.mark.parametrize(("verdict", "then"), [(Passed(), A), (Failed(Reason.REFUSED, ""), B)])
+async def test_a_server_that_stands_in_serves_until_the_check_of_a_returning_one(
+    mock_daemon, monkeypatch, action, stand_in, verdict, then
+):
+    async def with_clients():
+        (servers,) = (await lb.table()).values()
+        return [server for server, weight in servers.items() if weight]
+
+    lb = await start(mock_daemon, monkeypatch, config(1).replace("real_server", f"{stand_in}\nreal_server"))
+    await getattr(lb, action)(A)
+    await lb.enable(A)
+    assert await with_clients() == [B]
+    await answer(lb, A, verdict)
+    assert await with_clients() == [then]
+    (service,) = lb.balancer.services
+    assert service.reported_tier is tier_of(service)
+
+
+async def test_a_returning_server_serves_at_once_when_the_backup_fails(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(2, 1).replace("real_server", "backup_real_server", 1))
+    await lb.drain(A)
+    await lb.undrain(A)
+    await answer(lb, B, Failed(Reason.REFUSED, ""))
     assert list((await lb.table()).values()) == [{A: 1}]
