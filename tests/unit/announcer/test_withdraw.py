@@ -14,6 +14,7 @@ from keepalive_py.announcer import left_addresses
 from keepalive_py.announcer.status_file import Stop
 from keepalive_py.cli import ctl
 from keepalive_py.cli.commands.announcer import vips
+from keepalive_py.dataplane.table_managers import OURS, Manager
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Position
 from keepalive_py.net import Address
@@ -90,6 +91,17 @@ def test_the_record_of_a_daemon_in_another_network_namespace_stays(monkeypatch, 
     ownership = Ownership(str(tmp_path))
     ownership.load()
     assert ownership.owns(VIP, "kavip")
+
+
+@pytest.mark.parametrize(("later", "goes"), [((), True), ((Manager(OURS, 8),), False)])
+def test_a_daemon_that_ran_beside_the_stopped_one_keeps_no_address(taken, monkeypatch, tmp_path, later, goes):
+    managers = [Manager(OURS, 7)]
+    monkeypatch.setattr(vips, "find_managers", managers.copy)
+    monkeypatch.setattr(vips, "is_followed_by_start", lambda *_: managers.extend(later))
+    monkeypatch.setattr(vips, "last_stop", lambda _: Stop(0, "kavip", "", False))
+    monkeypatch.setattr(vips, "has_left_addresses", lambda _: True)
+    assert ctl.main(["announcer", "withdraw", "--state-directory", str(tmp_path), "--unless-restarted"]) == 0
+    assert taken == ([VIP] if goes else [])
 
 
 def settings(unit: str) -> dict[str, Any]:
