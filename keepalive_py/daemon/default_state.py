@@ -10,7 +10,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.daemon.stored_data import owner_of
+from keepalive_py.daemon.stored_data import state_owner_of
 from keepalive_py.system.options import STATE_VARIABLE, state_path
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -41,10 +41,8 @@ def _belongs_to_another() -> bool:
 
     That daemon need not run: at a boot, it may only start after this one.
     """
-    owner = owner_of(StateDirectory(STATE_DIRECTORY, read_only=True))
-    if owner is None or owner.state_directory != STATE_DIRECTORY:
-        return False
-    return owner.pid_file not in ("", paths(Options(), GlobalDefs()).pid)
+    pid_file = state_owner_of(StateDirectory(STATE_DIRECTORY, read_only=True))
+    return pid_file not in (None, paths(Options(), GlobalDefs()).pid)
 
 
 def _has_default_pid_file(options: Options, settings: GlobalDefs) -> bool:

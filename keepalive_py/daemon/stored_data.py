@@ -29,33 +29,36 @@ from keepalive_py.system import disk, log
 from keepalive_py.system.atomic_write import remove_drafts
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, Json, typed
+from keepalive_py.system.stored import Format, typed
 from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
-__all__ = ["Owner", "StoredData", "owner_of"]
+__all__ = ["Owner", "StoredData", "owner_of", "state_owner_of"]
 
 MAX_NAMED: Final = 5  # files in a problem
-OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer, and the default state directory
+OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
+# In the default state directory. It is a file of its own, because another daemon's announcer can be there.
+STATE_OWNER: Final = Format("state_owner.json", 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """The control socket, the state directory and the pid file of a daemon; "" for none."""
+    """The control socket and the state directory of a daemon; "" for none."""
 
     control: str
     state_directory: str
-    pid_file: str = ""  # 0.10.0 does not record it
-
-
-def _parse_owner(saved: Json) -> Owner:
-    pid_file = typed(saved.get("pid_file", ""), str)
-    return Owner(typed(saved["control"], str), typed(saved["state_directory"], str), pid_file)
 
 
 def owner_of(directory: StateDirectory) -> Owner | None:
     """Return the daemon that last used an announcer's directory, for commands that know only that path."""
-    return directory.load(OWNER, _parse_owner)
+    return directory.load(
+        OWNER, lambda saved: Owner(typed(saved["control"], str), typed(saved["state_directory"], str))
+    )
+
+
+def state_owner_of(directory: StateDirectory) -> str | None:
+    """Return the pid file of the daemon that last kept its state in the default directory."""
+    return directory.load(STATE_OWNER, lambda saved: typed(saved["pid_file"], str))
 
 
 class StoredData(Component):
@@ -71,7 +74,8 @@ class StoredData(Component):
         self._history = history
         self._retries: asyncio.Task[None] | None = None
         control = absolute_path(paths.control) if paths.control else ""
-        self._owner = Owner(control, state.path, paths.pid)
+        self._owner = Owner(control, state.path)
+        self._pid_file = paths.pid
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
         self._unreadable: dict[str, list[UnreadableFile]] = {}  # by directory, at its last listing
@@ -87,7 +91,12 @@ class StoredData(Component):
             self._is_tidy = True
             await disk.start(self._state.path, partial(remove_drafts, self._state.path)).wait_async()
             if self._state.path == STATE_DIRECTORY:  # so that no other daemon takes it by default
-                await self._record_owner(self._state.path)
+                await disk.start(self._state.path, self._save_state_owner).wait_async()
+
+    def _save_state_owner(self) -> None:
+        directory = StateDirectory(self._state.path)
+        if state_owner_of(directory) != self._pid_file:
+            directory.save(STATE_OWNER, {"pid_file": self._pid_file})
 
     def _retry_later(self) -> None:
         if self._state.unsaved and (self._retries is None or self._retries.done()):
@@ -113,12 +122,11 @@ class StoredData(Component):
         block = cast("BgpAnnouncer", blocks[0]) if blocks else None
         if block is not None and block.state_directory != self._announcer_directory:
             self._announcer_directory = block.state_directory
-            await self._record_owner(block.state_directory)
-
-    async def _record_owner(self, path: str) -> None:
-        directory = StateDirectory(path)
-        # With `key`, this job replaces an earlier one that still waits.
-        await disk.start(directory.path, partial(self._save_owner, directory), key=OWNER.name).wait_async()
+            directory = StateDirectory(block.state_directory)
+            # With `key`, this job replaces an earlier one that still waits.
+            await disk.start(
+                directory.path, partial(self._save_owner, directory), key=OWNER.name
+            ).wait_async()
 
     def _save_owner(self, directory: StateDirectory) -> None:
         remove_drafts(directory.path)

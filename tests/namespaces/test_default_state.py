@@ -67,6 +67,18 @@ def test_the_directory_of_another_daemon_is_not_taken(box, is_running):
     assert json.loads(box.run(f"{CTL} overrides --json"))["overrides"] == []
 
 
+def test_an_announcer_in_the_directory_of_another_daemon_does_not_free_it(box):
+    box.write("/etc/other.conf", "instance other\n" + SERVICE)
+    box.write(CONFIG, "bgp_announcer {\n}\n" + SERVICE)
+    control = "/run/keepalive_py/control_other.sock"
+    start(box, "-f /etc/other.conf --state-directory /var/lib/keepalive_py", control)
+    box.run(f"{CTL} disable 192.0.2.11 --control {control}")
+    start(box)
+    stop(box)
+    start(box)
+    assert json.loads(box.run(f"{CTL} overrides --json"))["overrides"] == []
+
+
 def test_a_missing_file_does_not_start_the_generation_of_other_files(box):
     start(box)
     box.wait(SAVED)
