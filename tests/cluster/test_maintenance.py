@@ -145,6 +145,21 @@ async def test_a_node_that_has_stopped_without_telling_etcd_keeps_the_others_in(
     assert "no sign of life from lvs2" in capsys.readouterr().err
 
 
+async def test_a_drain_does_not_count_on_a_node_that_has_stopped_without_telling_etcd(nodes, capsys):
+    config = SERVERS + "bgp_announcer {\n    prefix 192.0.2.0/24\n    announce_after 0\n    drain_time 0\n}\n"
+    first, second = [await nodes.start(name, config) for name in ("lvs1", "lvs2")]
+
+    def announcing():
+        return [name for name, node in first.membership.status()["nodes"].items() if node.get("addresses")]
+
+    await until(lambda: len(announcing()) == 2)
+    second.membership.begin_outage = AsyncMock(side_effect=TimeoutError)
+    second.membership._presence._publish = AsyncMock()
+    await nodes.stop("lvs2")
+    assert await first.ctl("drain", "--node", "--lock-timeout", "0") == 1
+    assert "no sign of life from lvs2" in capsys.readouterr().err
+
+
 async def test_a_forgotten_node_loses_the_lock(nodes):
     first, second = [await nodes.start(name, SERVERS + ANNOUNCER) for name in ("lvs1", "lvs2")]
     await until(lambda: "lvs1" in second.membership.status()["nodes"])
