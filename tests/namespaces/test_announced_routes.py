@@ -170,3 +170,18 @@ def feed_of(parent):
         except OSError:
             continue  # it has ended
     raise AssertionError("ExaBGP has no feed")
+
+
+@pytest.mark.parametrize("lab", ["bird"], indirect=True)
+def test_bird_finds_the_addresses_whose_notifications_it_has_lost(lab):
+    """Its socket holds those of about 128 addresses, and a drain or a stop moves all at once."""
+    equal(
+        lambda: "Established" in lab.switches[0].query("show protocols node"),
+        True,
+        within=TIMEOUT,
+        what="BGP",
+    )
+    lab.daemon.process.send_signal(signal.SIGSTOP)
+    lab.node.ip(*(f"addr add 192.0.2.{number}/32 dev kavip" for number in range(1, 251)))
+    lab.daemon.process.send_signal(signal.SIGCONT)
+    equal(lambda: len(lab.routes(0)), 250, within=TIMEOUT, what="the routes")
