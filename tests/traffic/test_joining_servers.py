@@ -75,3 +75,15 @@ def test_a_server_that_returns_gets_clients_only_if_it_works(chain, out, back):
     chain.stop_server(SECOND)
     chain.ctl(back, SERVERS[SECOND][4])
     assert clients(chain, 10) == {FIRST: 10}
+
+
+def test_a_backup_keeps_the_clients_of_a_primary_that_returns_dead(chain):
+    backup = f"real_server {SERVERS[SECOND][4]} "
+    chain.run(rarely_checked(PAIR).replace(backup, f"backup_{backup}"))
+    chain.ctl("drain", SERVERS[FIRST][4])
+    chain.ctl("undrain", SERVERS[FIRST][4])
+    assert clients(chain, 10) == {FIRST: 10}
+    chain.ctl("drain", SERVERS[FIRST][4])
+    chain.stop_server(FIRST)
+    chain.ctl("undrain", SERVERS[FIRST][4])
+    assert clients(chain, 10) == {SECOND: 10}
