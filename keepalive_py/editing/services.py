@@ -26,7 +26,7 @@ from keepalive_py.editing.copies import copy_of
 from keepalive_py.editing.document import NewLine, Splice, nested
 from keepalive_py.editing.errors import EditError, UnknownTarget
 from keepalive_py.editing.findings import note, warning
-from keepalive_py.editing.keyword_paths import misspelling_of
+from keepalive_py.editing.keyword_paths import declarations, misspelling_of
 from keepalive_py.editing.keywords import Settings, overridden_by, require_settings, set_in, watch_effect
 from keepalive_py.editing.layout import Layout
 from keepalive_py.editing.mentions import Renaming
@@ -42,6 +42,7 @@ from keepalive_py.editing.scopes import (
 )
 from keepalive_py.editing.servers import name_of, replace_servers, text_of_copy
 from keepalive_py.editing.session import Node
+from keepalive_py.editing.values import Arguments, words_in
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Address, Endpoint, Protocol
 from keepalive_py.plan.selection import parse_name
@@ -114,7 +115,7 @@ def _add_service(
             # Raises if the service of a group already has this address.
             refuse_group_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
         if original:
-            is_renamed = drops_name or settings.get("name", original.vs.name) != original.vs.name
+            is_renamed = drops_name or _changes_name(original, settings)
             is_included = any(entry.file != layout.main.file for entry in original.scope.main)
             file = file or (layout.main.file if is_renamed and is_included else None)
             _copy(node, original, head, protocol, settings, file)
@@ -132,6 +133,14 @@ def _add_service(
         replace_servers(node, name, servers, like_first=True)
     for path in settings:
         watch_effect(node, path, name, None)
+
+
+def _changes_name(original: ServiceBlock, settings: Settings) -> bool:
+    if "name" not in settings:
+        return False
+    [keyword] = declarations(original.scope.grammar, ["name"])
+    value = settings["name"]
+    return words_in(keyword, value.lines[-1] if isinstance(value, Arguments) else value) != [original.vs.name]
 
 
 def _copy(

@@ -97,6 +97,14 @@ def test_only_a_copy_with_the_same_name_is_deleted_with_the_file_of_its_original
     assert names(main) == left
 
 
+@pytest.mark.parametrize(("name", "left"), [("shop", []), ("blog", ["blog"])])
+def test_the_command_keeps_a_copy_with_the_same_name_in_the_file_of_its_original(main, name, left):
+    words = ["config", "add-service", "[2001:db8::10]:80", "--like", "shop", "--server", "fd00::1"]
+    assert ctl([*words, "--set", "name", name, "-f", str(main)]) == 0
+    (main.parent / "teams/shop.conf").unlink()
+    assert names(main) == left
+
+
 @pytest.mark.parametrize(
     "files",
     [
