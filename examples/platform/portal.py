@@ -101,6 +101,10 @@ class Portal:
             except ReloadRefused as error:
                 raise Refused(str(error)) from None
             return
+        # `put` publishes all files, and `--yes` would agree to any removal.
+        removed = (await self._daemon.get("/v1/cluster/preview"))["removed_files"]
+        if others := [name for name in removed if name != f"teams/{team}.conf"]:
+            raise Refused(f"this node lacks {', '.join(others)}, which the order would remove from all nodes")
         words = ("cluster", "config", "put", "--yes", "--reason", team, "--control", str(self._socket))
         put = await asyncio.create_subprocess_exec(
             "keepalive-ctl", *words, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
