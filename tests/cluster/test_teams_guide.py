@@ -11,6 +11,12 @@ from keepalive_py.lab.waiting import equal, eventually
 pytestmark = pytest.mark.release  # each rollout watches three nodes for ten seconds
 
 SHOP, SHOP6, BLOG, NEW_SHOP, WIKI = "192.0.2.10", "2001:db8:a::10", "192.0.2.11", "192.0.2.20", "192.0.2.12"
+# Most settings of sysctl.d would act on the whole host, so only those of forwarding are applied.
+REBOOT = """systemctl stop keepalive-py frr
+sysctl net.ipv4.ip_forward=0 net.ipv6.conf.all.forwarding=0
+cat /etc/sysctl.d/*.conf | grep '^net.*forward' | sysctl -p -
+systemctl start frr keepalive-py
+"""
 
 
 def wait_routes(site, count, *addresses):
@@ -32,6 +38,7 @@ def onboard(site):
     assert list(site.answers(BLOG, 10)) == ["server2"]
     for node in site.node.values():
         assert node.shell("ls /etc/keepalived/teams").split() == ["blog.conf", "shop.conf"]
+        assert node.shell("grep -rl 'name shop' /etc/keepalived") == "/etc/keepalived/teams/shop.conf\n"
     # Neither lint nor a reload has anything to say about these files.
     assert json.loads(site.node[1].shell("keepalive-ctl config status --json"))["warnings"] == []
     assert "warning" not in site.node[1].shell(
@@ -101,6 +108,12 @@ def offboard(site):
 
 
 def serve_themselves(site):
+    node = site.node[1]
+    node.shell("mv /etc/keepalived/teams/shop.conf /root")
+    assert "lacks teams/shop.conf" in node.shell(
+        f"python3 /root/portal.py create wiki {WIKI} 10.3.0.12 2>&1 || true"
+    )
+    node.shell("mv /root/shop.conf /etc/keepalived/teams")
     site.follow("Let teams serve themselves")
     wait_routes(site, 3, WIKI)
     assert list(site.answers(WIKI, 10)) == ["server2"]
@@ -118,7 +131,8 @@ def find_a_client(site):
 def take_a_node_out(site):
     site.node[2].shell("keepalive-ctl drain --node --reason kernel --wait 60s")
     wait_routes(site, 2, NEW_SHOP, SHOP6)
-    site.node[2].shell("systemctl restart frr keepalive-py && keepalive-ctl undrain --node --reason kernel")
+    site.node[2].shell(REBOOT)
+    site.node[2].shell("keepalive-ctl undrain --node --reason kernel")
     wait_routes(site, 3, NEW_SHOP, SHOP6)
 
 
