@@ -44,6 +44,13 @@ async def test_it_waits_for_all_pages_of_its_check(mock_daemon, monkeypatch):
     assert await serving(lb) == {A, B}
 
 
+async def test_the_pages_of_its_check_follow_each_other_at_once(live_daemon, virtual_clock):
+    lb = await live_daemon(config(1, check=PAGES))
+    assert await lb.reload(config(1, 2, check=PAGES))
+    await lb.advance(1)
+    assert await serving(lb) == {A, B}
+
+
 async def test_servers_that_replace_all_others_keep_their_clients(mock_daemon, monkeypatch):
     lb = await start(mock_daemon, monkeypatch, config(1))
     assert await lb.reload(config(2, 3), confirm=True)
