@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 MEMORY_LIMIT = 120 * 1024  # kB
+SECOND_CONFIG = 24 * 1024  # kB more while a reload holds the old files and files that are all new
 # The most calls in one turn: about half of what the work takes in one piece.
 RELOAD_TURN_LIMIT = 600_000
 READ_TURN_LIMIT = 100_000
@@ -68,7 +69,7 @@ def test_ten_thousand_real_servers(tmp_path: Path) -> None:
     entries, started, reloaded, reload_turn, read_turn = json.loads(done.stdout)
     assert entries == 10_000
     assert started <= MEMORY_LIMIT
-    assert reloaded <= MEMORY_LIMIT
+    assert reloaded - started <= SECOND_CONFIG
     assert reload_turn <= RELOAD_TURN_LIMIT
     assert read_turn <= READ_TURN_LIMIT
 
