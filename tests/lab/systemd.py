@@ -25,6 +25,7 @@ BOOT = f"""
 set -e
 mkdir -p $HERE/layer && mount -t tmpfs layer $HERE/layer && cd $HERE/layer && mkdir upper work root
 mount -t overlay -o lowerdir=${{KEEPALIVE_ROOT:-/}},upperdir=$PWD/upper,workdir=$PWD/work overlay root
+rm -rf root/var/lib/keepalive_py  # of a daemon on this machine
 mount -t proc proc root/proc
 mount -t sysfs sys root/sys
 mount -t cgroup2 cgroup root/sys/fs/cgroup

@@ -4,9 +4,16 @@ import time
 
 import pytest
 
+from keepalive_py.daemon import default_state
 from keepalive_py.system import conditions, disk, log
 
 pytest_plugins = ["keepalive_py.pytest_plugin"]
+
+
+@pytest.fixture(autouse=True)
+def no_default_state(monkeypatch):
+    """A start in this process would name the host's directory in the environment, for all later tests."""
+    monkeypatch.setattr(default_state, "STATE_DIRECTORY", "/nonexistent/keepalive_py")
 
 
 @pytest.fixture(autouse=True)
