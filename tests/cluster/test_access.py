@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -108,6 +109,25 @@ async def test_a_reload_reads_renewed_certificates(tmp_path):
     finally:
         await nodes.stop()
         etcd.stop()
+
+
+async def test_renewed_certificates_end_an_open_watch(block: Cluster, tmp_path: Path) -> None:
+    """The follower reconnects only when its watch ends."""
+    authority = tmp_path / "ca.pem"
+    authority.write_text((tmp_path / "node.pem").read_text())
+    gateway = Gateway(replace(block, authority=str(authority)))
+    client = EtcdClient(gateway, "/test/")
+    try:
+        watch = client.watch(await client.put("a", "1") + 1)
+        await anext(watch)  # etcd confirms the watch
+        waiting = asyncio.ensure_future(anext(watch))
+        authority.write_text(authority.read_text() * 2)
+        await gateway.renew_certificates()
+        with pytest.raises(EtcdError, match="connection closed"):
+            await asyncio.wait_for(waiting, 10)
+        await client.put("a", "2")
+    finally:
+        await gateway.close()
 
 
 async def test_a_jwt_is_renewed_when_roles_change_and_register_needs_only_its_pool(tmp_path, monkeypatch):
