@@ -315,6 +315,17 @@ async def test_each_button_ends_its_own_override_and_asks_for_a_colleagues(
     assert page.complaints == []
 
 
+async def test_a_question_that_is_cancelled_and_opened_again_at_once_can_be_answered(page, show, tmp_path):
+    await show(config())
+    await set_by_a_colleague(tmp_path, server=ONE, action="drain")
+    button = "document.querySelector('#overrides button')"
+    await page.until(button)
+    await page.eval(f"{button}.click(); document.querySelector('#confirm-cancel').click(); {button}.click()")
+    await page.eval("new Promise((done) => requestAnimationFrame(() => setTimeout(done)))")
+    await page.click("#confirm-go")
+    await wait_told(page, "Ended: ")
+
+
 async def test_the_second_click_of_a_double_click_does_nothing(page, show, tmp_path):
     await show(config())
     await set_by_a_colleague(tmp_path, server=ONE, action="drain")

@@ -118,19 +118,16 @@ function stillHolds(reply) {
   return idle ? `${idle.server} gets no connections yet: it is ${idle.state}.` : "";
 }
 
+/** Resolves only if the operator agrees. The `close` event would not do: it can come after the next opening. */
 function confirmEnd(override) {
-  const dialog = $("confirm");
   $("confirm-text").textContent = describe(override);
-  dialog.returnValue = "";
-  dialog.showModal();
-  return new Promise((answer) =>
-    dialog.addEventListener("close", () => answer(dialog.returnValue === "end"), { once: true }),
-  );
+  $("confirm").showModal();
+  return new Promise((agreed) => ($("confirm").onsubmit = agreed));
 }
 
 /** End exactly this override: its time tells it from one that has replaced it meanwhile. */
 async function end(override) {
-  if (!isOwn(override) && !(await confirmEnd(override))) return;
+  if (!isOwn(override)) await confirmEnd(override);
   const { server, service, vip, node, reason, created_at } = override;
   const target = Object.entries({ server, service, vip, node, reason }).filter(([, value]) => value);
   const query = new URLSearchParams([...target, ["created_at", created_at]]);
