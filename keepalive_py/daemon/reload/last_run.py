@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import asdict, dataclass
+from functools import cache
 from typing import Final
 
 from keepalive_py.system.state_directory import StateDirectory
@@ -35,7 +36,9 @@ class LastRun:
         return is_same_machine and self.config_id == config_id
 
 
+@cache
 def this_machine() -> str:
+    """Only the first call reads a file, and a start makes it before the event loop runs."""
     with contextlib.suppress(OSError), open(MACHINE_ID, encoding="ascii", errors="replace") as file:
         return file.read(64).strip()
     return ""
