@@ -200,7 +200,11 @@ class Daemon:
 
     def cpu(self) -> float:
         """Return the seconds of CPU time of all processes, from the clock of clock_getcpuclockid(3)."""
-        return sum(time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED) for pid in self._pids())
+        seconds = 0.0
+        for pid in self._pids():
+            with contextlib.suppress(OSError):  # a script that has just ended
+                seconds += time.clock_gettime(~pid << 3 | CPUCLOCK_SCHED)
+        return seconds
 
     def cpu_when_idle(self) -> float:
         before = self.cpu()
