@@ -30,15 +30,19 @@ INTERVAL = 2.0  # seconds
 RATE = 150  # checks a second, as with 750 servers that are checked every 5 s
 LIMITS = {  # times keepalived
     "tcp": 0.85,
-    "http": 0.95,
+    "http": 0.85,
+    "http-close": 0.9,
     "digest": 0.9,
+    "json": 0.9,
     "regex": 1.1,
     "tls": 1.25,
     "dns": 1.0,
     "ping": 1.0,
-    "script-user": 2.0,
+    "script": 1.25,
+    "script-user": 1.8,
+    "mixed": 1.5,
 }
-HAPROXY_LIMITS = {"http": 1.0, "regex": 1.5}
+HAPROXY_LIMITS = {"http": 1.0, "regex": 1.1}
 
 
 class Cost(NamedTuple):
