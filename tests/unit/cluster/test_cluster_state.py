@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.maintenance import MaintenanceLock
-from keepalive_py.cluster.nodes import disagreements
+from keepalive_py.cluster.nodes import NodeDescription, disagreements
 from keepalive_py.cluster.overrides import VALUE, ClusterOverrides, format_value, name_of, parse_value
 from keepalive_py.cluster.position import REPAIR_KEY, Position
 from keepalive_py.health.override import Action, Key, Override, Overrides
@@ -46,6 +47,15 @@ def test_disagreements_are_among_nodes_with_the_same_servers() -> None:
         "lvs3": {"pool": "y", "down": []},
     }
     assert disagreements(nodes) == {"b": ["lvs1"]}
+
+
+async def test_a_node_that_described_itself_before_it_had_services_is_compared(mock_daemon):
+    lb = await mock_daemon("virtual_server 192.0.2.1 80 {\nprotocol TCP\nreal_server 10.0.0.1 80 {\n}\n}\n")
+    services = []
+    early, late = (NodeDescription(lambda: services, list, str, Mock(), list, AsyncMock()) for _ in range(2))
+    before = (await early.describe())["pool"]
+    services += lb.balancer.services
+    assert (await early.describe())["pool"] == (await late.describe())["pool"] != before
 
 
 @pytest.mark.parametrize("service", ["", "[192.0.2.10]:tcp:80", "[a@b]:0"])
