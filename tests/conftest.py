@@ -11,6 +11,7 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
+import structlog
 import tiers
 from hypothesis import HealthCheck, settings
 from isolation import guard, isolate
@@ -112,6 +113,14 @@ def pytest_terminal_summary(terminalreporter, config):
         terminalreporter.write_line(f"LEFT OUT on request: {config.stash[LEFT_OUT]} tests")
     for refusal in sorted(set(guard.refusals()))[:20]:
         terminalreporter.write_line(f"FAILED to stay on loopback: a send to {refusal}")
+
+
+@pytest.fixture(autouse=True)
+def no_log_settings_of_other_tests():
+    """A command that runs in the test's process sets where the log goes."""
+    before = structlog.get_config()
+    yield
+    structlog.configure(**before)
 
 
 @pytest.fixture(autouse=True)
