@@ -250,7 +250,7 @@ def change_packages(first: Node, second: Node) -> None:
     ineffective = f"sed -i 's/virtual_router_id 17/&\\ngarp_interval 0/' {CONFIG}"
     first.run(f"cp {CONFIG} /root; {ineffective}; keepalive-ctl reload", 1)
     perform("reload a line without effect", "systemctl reload keepalived")
-    first.run(f"echo 'priorty 1' >>{CONFIG}; systemctl reload keepalived", 1)
+    first.run(f"sed -i 's/priority/priorty/' {CONFIG}; systemctl reload keepalived", 1)
     first.run(f"cp /root/keepalived.conf {CONFIG}; systemctl reload keepalived")
 
     go_down_and_up("without a takeover")

@@ -140,7 +140,8 @@ def hand_over(master: Node, backup: Node, meanwhile: str = "true") -> None:
         master.run("keepalive-ctl drain --node --wait 1m")
         wait_served(backup, master)
         master.run(meanwhile)
-        wait_may_stop(backup)
+        if "one node is taken out at a time" not in backup.call("keepalive-ctl cluster may-stop").stdout:
+            wait_may_stop(backup)  # with etcd, it may not while the other node is drained
         master.run("keepalive-ctl undrain --node")
         wait_served(master, backup)
     assert measure(began)["lost"] == 0, master.journal() + backup.journal()
