@@ -49,7 +49,7 @@ TICK: Final = 1.0  # s between two looks at a worker's silence
 HUNG_TIME: Final = 6.0  # s of silence after which a worker is replaced
 START_TIME: Final = 60.0  # s; the same for a worker that has never answered
 REPORT_TIME: Final = 600.0  # s for which the replacement of a worker is a problem
-# What `_Unpickler` accepts besides dataclasses and enumerations.
+# What `_Unpickler` accepts besides dataclasses, named tuples and enumerations.
 VALUE_MODULES: Final = frozenset({"ipaddress"})
 BUILTIN_VALUES: Final = frozenset({"set", "frozenset", "complex", "bytearray", "range", "slice", "getattr"})
 
@@ -88,7 +88,10 @@ class _Unpickler(pickle.Unpickler):
         if module == "builtins" and name in BUILTIN_VALUES:
             return _get_member if name == "getattr" else loaded
         if isinstance(loaded, type) and (
-            module in VALUE_MODULES or dataclasses.is_dataclass(loaded) or issubclass(loaded, enum.Enum)
+            module in VALUE_MODULES
+            or dataclasses.is_dataclass(loaded)
+            or issubclass(loaded, enum.Enum)
+            or (is_ours and issubclass(loaded, tuple))
         ):
             return loaded
         raise pickle.UnpicklingError(f"{module}.{name} is not a value")

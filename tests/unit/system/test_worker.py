@@ -19,6 +19,8 @@ from unittest.mock import AsyncMock
 import pytest
 from structlog.testing import capture_logs
 
+from keepalive_py.checkers.operations import Source
+from keepalive_py.config.blocks.check import ServicePath
 from keepalive_py.net import Endpoint, Family
 from keepalive_py.python_checks import supervisor
 from keepalive_py.python_checks.messages import RunsAs, Setup
@@ -145,6 +147,11 @@ async def test_a_start_that_raises_any_exception_is_repeated(monkeypatch: pytest
     echo.send("stop")
     await echo.stop()
     assert received == [["echo", "hello"]]
+
+
+def test_the_path_of_a_check_reaches_a_worker():
+    source = Source(path=ServicePath(ip_address("192.0.2.1"), None))  # a named tuple
+    assert worker._loads(worker._dumps(source)) == source
 
 
 @pytest.mark.parametrize("module", ["planted", "keepalive_py.__main__"])
