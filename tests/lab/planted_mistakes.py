@@ -25,7 +25,7 @@ ETC = Path("/etc/keepalived")
 HOSTS = ("10.0.0.1", "10.0.0.2", "[fd00::1]")
 SET_UP = """
 mount -t tmpfs -o mode=755 run /run; mount -t tmpfs -o mode=755 etc /etc/keepalived
-mount -t tmpfs -o mode=755 state /var/lib
+mount -t tmpfs -o mode=755 state /var/lib; mkdir /var/lib/nginx
 ip link set lo up; ip link add void up type veth peer name far; ip link set far up; ip link set void arp off
 for each in 10.0.0.1 10.0.0.2 fd00::1; do ip address add $each dev lo; done
 ip address add 10.9.9.9 dev void; ip route add default dev void; ip -6 route add default dev void

@@ -211,6 +211,8 @@ def start_with_bfd(pair):
 def test_bfd_sessions_continue_from_and_to_the_last_release(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
     shutil.copytree(source_of(LAST_RELEASE) / "keepalive_py", release / "keepalive_py")
+    # As its installation does. An editable one of this checkout would otherwise supply its own.
+    (release / "keepalive_py/_version.py").write_text('__version__ = "0.10.0"\n')
     installed.symlink_to(ROOT)
     pair.a.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
     start_with_bfd(pair)
