@@ -18,11 +18,15 @@ import traceback
 from ipaddress import ip_address
 from typing import Any
 
+from pyroute2 import IPRoute
+
 from keepalive_py.client_address.verify import loopback_up
 from keepalive_py.kernel.bpf import filters, programs
 
 OFF = 0x4321FEDC  # LINUX_REBOOT_CMD_POWER_OFF of linux/reboot.h
+IFA_F_NODAD = 2  # linux/if_addr.h
 MODULES = ("sch_ingress", "cls_bpf")
+ADDRESSES = ("192.0.2.1", "2001:db8::1")  # the reader believes no client on a loopback address
 libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -60,18 +64,22 @@ def run() -> dict[str, Any]:
     for module in MODULES:
         subprocess.run(["insmod", f"/modules/{module}.ko"], check=True)
     loopback_up()
+    with IPRoute() as kernel:
+        for address in ADDRESSES:
+            prefix = ip_address(address).max_prefixlen
+            kernel.addr("add", index=1, address=address, prefixlen=prefix, flags=IFA_F_NODAD)
     start = time.monotonic()
     inserting, reading = programs.load("toa_insert"), programs.load("toa_read")
     took = time.monotonic() - start
     inserting.maps["settings"][bytes(4)] = struct.pack("BBxxI", 254, 254, 65535)
     reading.maps["settings"][bytes(4)] = bytes((254, 253, 200, 0))
-    for address in ("127.0.0.1", "::1"):
+    for address in ADDRESSES:
         inserting.maps["services"][packed(address) + struct.pack("!HH", 80, 0)] = bytes(4)
         reading.maps["trusted"][struct.pack("I", 128) + packed(address)] = bytes(4)
     programs.attach_all(reading, "/sys/fs/cgroup")
     loopback = filters.Interface(1, "lo", is_tunnel=False)
     filters.attach(loopback, inserting.programs["toa_ethernet"], "toa")
-    right = {address: connect(address) for address in ("127.0.0.1", "::1")}
+    right = {address: connect(address) for address in ADDRESSES}
     counters = {
         name: [sum(loaded.maps["counters"].per_cpu(index)) for index in range(5)]
         for name, loaded in (("insert", inserting), ("read", reading))

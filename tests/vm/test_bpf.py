@@ -70,7 +70,7 @@ def test_client_address_is_inserted_and_read(series: str, results: dict[str, dic
     result = results[series]
     assert "error" not in result, "\n".join((result["error"], *result["notes"]))
     assert result["release"].startswith(f"{series}.")
-    assert result["right"] == {"127.0.0.1": True, "::1": True}
+    assert result["right"] == {"192.0.2.1": True, "2001:db8::1": True}
     # The SYN and the ACK of each connection. The client acknowledges an early FIN of the server apart.
     assert result["insert"] in ([2, 2, 0, 0, 0], [2, 3, 0, 0, 0], [2, 4, 0, 0, 0])
     assert result["read"][:2] == [2, 0]
