@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from keepalive_py.config.secret import HIDDEN
 
-__all__ = ["without_arguments"]
+__all__ = ["without_arguments", "without_queries"]
 
 COMMAND_KEYWORDS: Final = (
     r"notify(?:_(?:up|down|master|backup|fault|stop|deleted|master_rx_lower_pri))?|quorum_(?:up|down)"
@@ -22,10 +22,14 @@ COMMAND: Final = re.compile(rf"((?:: |\(|, )(?:{COMMAND_KEYWORDS})[ =]).*", re.D
 QUERY: Final = re.compile(r"(/[^\s?]*\?)\S+")
 
 
+def without_queries(text: str) -> str:
+    return QUERY.sub(rf"\1{HIDDEN}", text)
+
+
 def without_arguments(value: Any) -> Any:
     """Return JSON values in which the texts have neither."""
     if isinstance(value, str):
-        return QUERY.sub(rf"\1{HIDDEN}", COMMAND.sub(rf"\1{HIDDEN}", value))
+        return without_queries(COMMAND.sub(rf"\1{HIDDEN}", value))
     if isinstance(value, Mapping):
         return {name: without_arguments(each) for name, each in value.items()}
     if isinstance(value, list | tuple):

@@ -51,6 +51,7 @@ def test_no_resource_shows_them(tmp_path, cause):
     daemon.start("--state-directory", str(tmp_path / "state"))
     try:
         until(lambda: "script_failed" in get("/v1/status"), "a failed script")
+        until(lambda: "part_passed" in get("/v1/events?follow=false"), "the event of a URL")
         write(2)
         daemon.send(signal.SIGHUP)
         daemon.says("Reload complete")
