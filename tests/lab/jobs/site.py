@@ -12,7 +12,7 @@ from keepalive_py.client.api import RequestRejected
 from keepalive_py.client.blocking import Client
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.host import Host
-from keepalive_py.lab.waiting import eventually
+from keepalive_py.lab.waiting import equal, eventually
 from lab.etcd import Etcd
 
 # In a `pair` each node is master of one address. In a `new-pair` the first node has both, and has never heard
@@ -227,8 +227,21 @@ class Site:
         eventually(is_steady, within=LIMIT / 3, what=f"a master that serves {service}")
         return answers[0][0], {server for _, server in answers}
 
+    def _holders(self, service):
+        """Return the nodes that have the address of a service."""
+        hosts = (daemon.namespace for daemon in self.daemons)
+        return [node for node, host in enumerate(hosts) if VIPS[service] in host.addresses("eth0")]
+
     def wait_served(self, nodes):
-        """Wait until the clients of these services come through these nodes."""
+        """Wait until the clients of these services come through these nodes.
+
+        The first client comes when the addresses have moved. The former master would never see the end of a
+        connection that a move cuts, and the drain of its server would wait for the connection's timeout.
+        """
+        expected = {service: [node] for service, node in nodes.items()}
+        equal(
+            lambda: {each: self._holders(each) for each in nodes}, expected, within=LIMIT / 3, what="masters"
+        )
         eventually(
             lambda: all(self.observe(service)[0] == node for service, node in nodes.items()),
             within=LIMIT / 3,
