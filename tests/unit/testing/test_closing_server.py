@@ -56,3 +56,17 @@ async def test_a_server_serves_after_a_change_that_nobody_has_waited_for(behavio
         assert await reader.read(100)
     writer.close()
     await server.aclose()
+
+
+def test_a_reply_that_is_pending_at_the_end_of_a_test_leaves_no_traceback(caplog):
+    async def leave_a_slow_server():
+        server = Server(kind="http")
+        await server.slow(60)
+        with socket.create_connection((server.address, server.port)):
+            for _ in range(7):  # all stages of the accept
+                await asyncio.sleep(0)
+            assert server.hits == 1
+            await server.aclose()
+
+    asyncio.run(leave_a_slow_server())
+    assert caplog.messages == []
