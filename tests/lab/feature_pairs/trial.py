@@ -9,6 +9,7 @@ import socket
 import tempfile
 from pathlib import Path
 
+from keepalive_py.client.blocking import Client
 from keepalive_py.kernel.facilities import Facility, find_lack
 from keepalive_py.lab.cluster import create_certificate
 from keepalive_py.lab.namespace import Namespace, link
@@ -109,6 +110,7 @@ class Trial:
         equal(lambda: [self.ask() for _ in range(3)], ["rs1"] * 3, within=PATIENCE, what=self.daemon.tail)
         self.set_health(is_dead=False)
         self.require_both_servers()
+        self.wait_for_full_weights()
         self.require_clean_status()
         with self.neighbour.resting() if self.neighbour else contextlib.nullcontext():
             self.require_idle_reload()
@@ -152,6 +154,16 @@ class Trial:
             what=lambda: f"both servers, and not only {seen}\n{self.daemon.tail()}",
             every=0.5,  # so that the addresses last
         )
+
+    def wait_for_full_weights(self):
+        """A step of a slow start would pass for a change by the reload."""
+
+        def has_ended():
+            services = Client(str(self.daemon.control)).get("/v1/services")["services"]
+            is_starting = any(each["guards"]["starting"] for each in services)
+            return not is_starting and self.daemon.status()["table"]["in_sync"]
+
+        eventually(has_ended, within=PATIENCE, what="the end of the slow start")
 
     def require_clean_status(self):
         expected = [words for three, words in NAMED if three.items() <= self.row.items()]
