@@ -4,7 +4,7 @@ import contextlib
 import time
 
 import pytest
-from lab.debian import LONG, Machine
+from lab.debian import LONG, ROOT, Machine
 from test_announced_routes import PLAIN, TIMEOUT, lab  # noqa: F401
 from test_failing_units import CONFIG, VIP
 
@@ -58,7 +58,7 @@ def test_a_route_that_cannot_be_lowered_is_withdrawn(lab, tmp_path, lines, expec
     equal(route, expected, within=TIMEOUT, what=daemon.tail)
 
 
-def test_under_systemd_a_restart_moves_nothing_and_a_stop_lowers(tmp_path):
+def test_under_systemd_a_restart_moves_nothing_and_a_stop_or_removal_lowers(tmp_path):
     rendered = "routing_daemon bird\nlocal_as 65101\npeer tor {\naddress 10.0.1.1\nremote_as 65000\n}\n"
     with contextlib.closing(Machine("node", tmp_path)) as node:
 
@@ -83,4 +83,11 @@ def test_under_systemd_a_restart_moves_nothing_and_a_stop_lowers(tmp_path):
 
         node.shell("systemctl stop keepalive-py")
         wait_for_withdrawal()
+        assert interfaces() == ["kadrain"]
+
+        # The package's files are deleted as soon as this script has ended.
+        node.shell("systemctl start keepalive-py")
+        equal(interfaces, ["kavip"], within=LONG, what="the address")
+        node.write("/run/prerm", (ROOT / "packaging/DEBIAN/prerm").read_text())
+        node.shell("sh /run/prerm remove")
         assert interfaces() == ["kadrain"]
