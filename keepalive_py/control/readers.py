@@ -15,8 +15,9 @@ from keepalive_py.config.secret import HIDDEN
 __all__ = ["without_arguments", "without_queries"]
 
 COMMAND_KEYWORDS: Final = (
-    r"notify(?:_(?:up|down|master|backup|fault|stop|deleted|master_rx_lower_pri))?|quorum_(?:up|down)"
-    r"|misc_path|(?:startup_|shutdown_|\w*notify_fifo_)?script|MISC_CHECK"
+    r"notify(?:_(?:up|down|master|backup|fault|stop|deleted|master_rx_lower_pri))?"
+    r"|(?:quorum|failover)_(?:up|down)|misc_path|(?:startup_|shutdown_|\w*notify_fifo_)?script|MISC_CHECK"
+    r"|option|query"  # the arguments of a Python check, and a statement of SQL
 )
 COMMAND: Final = re.compile(rf"((?:: |\(|, )(?:{COMMAND_KEYWORDS})[ =]).*", re.DOTALL)
 QUERY: Final = re.compile(r"(/[^\s?]*\?)\S+")

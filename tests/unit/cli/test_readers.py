@@ -18,8 +18,11 @@ control {;listen 127.0.0.1:API;tokens HOME/tokens;}
 vrrp_script S {;script "/bin/false SECRET";}
 virtual_server 10.0.0.1 80 {;lb_algo rr;lb_kind NAT;protocol TCP;delay_loop 0.2;retry 0;warm_up 0
 quorum_up "/bin/false a: SECRET";quorum_down "/bin/false SECRET"
+failover_up "/bin/false SECRET";failover_down "/bin/false SECRET"
 real_server 127.0.0.1 API {;notify_down "/bin/false SECRET";weight WEIGHT
 MISC_CHECK {;misc_path "/bin/false SECRET";}
+PYTHON_CHECK {;call HOME/check.py:fails;option key SECRET;}
+MYSQL_CHECK {;connect_port 1;username monitor;query "SELECT 'SECRET'";}
 HTTP_GET {;url {;path /v1/live?key=SECRET;status_code 299;};}
 };real_server 127.0.0.2 API {;HTTP_GET {;connect_ip 127.0.0.1;alpha
 url {;path /v1/live?key=SECRET;status_code 200-499;};url {;path /?key=SECRET;status_code 200-499;};}
@@ -33,6 +36,7 @@ def test_no_resource_shows_them(tmp_path, cause):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
     daemon = Daemon(tmp_path)
+    (tmp_path / "check.py").write_text("def fails(target):\n    return False\n")
     (tmp_path / "tokens").touch(0o600)
     (tmp_path / "tokens").write_text(f"grafana read-only {READER}\nalice operator {OPERATOR}\n")
 

@@ -12,8 +12,9 @@ from keepalive_py.config.language.lexer import PhysicalLine, Text, logical_line
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.language.suggestions import OBSOLETE, SYNONYMS
 from keepalive_py.config.schema.declarations import BadValue
-from keepalive_py.config.schema.value_types import Block, Lines
+from keepalive_py.config.schema.value_types import Block, Lines, ScriptLine
 from keepalive_py.config.tools.render import SourceLines, as_json, render_text
+from keepalive_py.control.readers import without_arguments
 
 LANGUAGE = language(REGISTRY)
 SAMPLES = (
@@ -193,3 +194,11 @@ def test_an_invalid_word_leaves_the_initial_value_and_the_earlier_hops():
     ).config
     assert (config.track_files["f"].init_value, config.track_files["f"].init_overwrite) == (2, True)
     assert [str(hop.gateway) for hop in config.static_routes[0].next_hops] == ["192.0.2.1"]
+
+
+def test_readers_of_the_api_get_no_command():
+    names = {name for _, name, kind in readers() if isinstance(kind, ScriptLine)}
+    assert len(names) > 15
+    assert [
+        name for name in names if "key" in without_arguments(f"~ block: {name} '/bin/x key' -> none")
+    ] == []
