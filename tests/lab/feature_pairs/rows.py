@@ -88,7 +88,8 @@ FEATURES = {
         "vip_bind_dev": of_service("vip_bind_dev eth0"),
         "vrrp": "vrrp_instance web { interface eth0; virtual_router_id 9; version 3; advert_int 0.2; "
         "virtual_ipaddress { $vrrp } }",
-        "bgp": "bgp_announcer { prefix $prefix; announce_after 0; hold_down 0; drain_time 0 }",
+        "bgp": "bgp_announcer { prefix $prefix; announce_after 0; hold_down 0; drain_time 0; "
+        "state_directory $home/node/state }",
     },
     "syn_proxy": switch(of_node("syn_proxy_rate 0") + of_service("syn_proxy")),
     "toa": switch("toa { insert { } }"),
