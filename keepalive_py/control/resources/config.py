@@ -47,18 +47,6 @@ ACCEPT: Final = Field(
     type="boolean",
     default=False,
 )
-KEEP_ROLLBACK: Final = Field(
-    name="keep_rollback",
-    doc="Has no effect: every reload keeps a rollback.",
-    type="boolean",
-    default=False,
-)
-KEEP_HOLDS: Final = Field(
-    name="keep_holds",
-    doc="Has no effect: every reload keeps the holds.",
-    type="boolean",
-    default=False,
-)
 TRIAL_ID: Final = Field(
     name="trial",
     doc="The `id` of a trial. Once that has ended, return the status of that moment, with `finished`. The "
@@ -172,7 +160,8 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(CONFIRM, TRIAL, ACCEPT, KEEP_ROLLBACK, KEEP_HOLDS, UNATTENDED),
+        body=(CONFIRM, TRIAL, ACCEPT, UNATTENDED),
+        ignored=("keep_rollback", "keep_holds"),  # the command and the library of 0.11.0 send them
         handler=apply,
         errors=(409,),
     ),

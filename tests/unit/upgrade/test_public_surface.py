@@ -10,6 +10,13 @@ from keepalive_py.announcer.export_monitor import MismatchKind
 from keepalive_py.announcer.uplink import UplinkState
 from keepalive_py.config.event_kinds import EVENT_KINDS
 
+# Each has a step in docs/upgrade.md.
+REMOVED = {
+    "command reload --keep-rollback",
+    "route POST /v1/config/apply keep_holds",
+    "route POST /v1/config/apply keep_rollback",
+}
+
 
 @pytest.fixture(scope="module")
 def present(tmp_path_factory):
@@ -19,7 +26,7 @@ def present(tmp_path_factory):
 
 @pytest.mark.slow
 def test_no_name_is_lost(present):
-    lost = recorded_names() - present
+    lost = recorded_names() - present - REMOVED
     assert not lost, "\n".join(sorted(lost))
 
 
