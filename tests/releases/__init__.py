@@ -7,7 +7,7 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/state"))
-LAST_RELEASE = "389cb72"
+LAST_RELEASE = "a174b72"
 CLUSTER_RELEASES = [release for release in RELEASES if (HERE / release / "etcd.json").exists()]
 BEFORE_UPGRADES_IN_PLACE = "22a717c"  # 0.9.0, which needs a restart
 

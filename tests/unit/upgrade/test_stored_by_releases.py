@@ -23,13 +23,14 @@ from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.registered_pools import texts_of
-from keepalive_py.daemon.balancer import health_store
+from keepalive_py.daemon.balancer import fallback, health_store
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
 from keepalive_py.daemon.reload.earlier_holds import PIN, parse_pin
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.holds import Holds
+from keepalive_py.daemon.reload.last_run import LastRun
 from keepalive_py.daemon.stored_data import Owner, owner_of
 from keepalive_py.dataplane.service_ownership import owned_before
 from keepalive_py.errors import KeepaliveError
@@ -108,6 +109,8 @@ READERS = {
         lambda state: [(hold.state.value, list(hold.edit)) for hold in loaded(Holds(state)).all],
         [("rolled_back", ["/run/node/keepalived.conf"])],
     ),
+    "config/last_run.json": (lambda state: (LastRun.load(state) or LastRun()).has_stopped, False),
+    "nftables_services.json": (lambda state: state.load(fallback.FILE, lambda saved: saved["services"]), []),
     "health.json": (
         lambda state: bool(state.load(health_store.FILE, lambda saved: health_store._parse(saved, 0, 0))),
         True,
@@ -160,12 +163,15 @@ def reader_of(name):
 
 @pytest.fixture
 def state(release, tmp_path, monkeypatch):
-    """The directory, in the boot and at the time in which it was written."""
+    """The directory, on the machine, in the boot and at the time in which it was written."""
     directory = shutil.copytree(HERE / release / "state", tmp_path / "state")
     directory.chmod(0o700)
     saved = {path.name: json.loads(path.read_text()) for path in directory.glob("*.json")}
     (tmp_path / "boot").write_text(saved["announcer.json"]["boot_id"])
     monkeypatch.setattr(address_ownership, "BOOT_ID", tmp_path / "boot")
+    if (last_run := directory / "config/last_run.json").exists():
+        machine = json.loads(last_run.read_text())["machine"]
+        monkeypatch.setattr("keepalive_py.daemon.reload.history.this_machine", lambda: machine)
     monkeypatch.setattr(time, "time", lambda: saved["health.json"]["written"])
     monkeypatch.setattr(handover, "time", SimpleNamespace(monotonic=lambda: saved["vrrp-masters.json"]["at"]))
     return StateDirectory(str(directory))
