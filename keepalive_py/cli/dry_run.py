@@ -14,7 +14,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.dataplane.capabilities import Capabilities
-from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of
+from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of, is_patched
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.diagnosis.blockers import (
     HostFaults,
@@ -124,6 +124,7 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
             holds=dataplane.service_options,  # the optional settings that the dataplane supports
             marks=marks,
             dataplane=dataplane.name,
+            sh_has_fallback=not is_patched(dataplane),
         )
         unmet = await dataplane.unmet_requirements(want)
         # Even if the dataplane accepts the table, the host may lack a feature that a service needs.

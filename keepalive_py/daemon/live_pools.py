@@ -50,7 +50,7 @@ from keepalive_py.health.events import CheckFailed, Event, ServerDown
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Endpoint
-from keepalive_py.plan.order import HASHING
+from keepalive_py.plan.hashing import HASHING
 from keepalive_py.plan.table import Destination, ServiceKey
 from keepalive_py.pools.dns.answers import Resolver
 from keepalive_py.pools.dns.follower import Follower, Subscription, subscription_of

@@ -66,9 +66,10 @@ class Decision(NamedTuple):
     """The pool of one virtual server, from which `plan` builds the kernel's table.
 
     - `weights`: one for each real server, in the order of the configuration.
-    - `diverts`: a hashing scheduler must send the clients of a server with weight 0 elsewhere. By default,
-      IPVS refuses them.
-    - `scaled_weights`: the weights for the table, if `scale` has multiplied them by a `factor` above 1.
+    - `has_idle_server`: a server has weight 0, and not only because the file says so. `lvs_move_flows` also
+      sets it. `sh` and `mh` must then send that server's clients elsewhere; see `plan.hashing`.
+    - `diverts`: the same for `dh`, which is replaced for that, and so only for the causes that move clients.
+    - `scaled_weights`: the weights for the table, if `scale` has multiplied them.
 
     IPVS also keeps sending persistent clients to a server with weight 0, unless `expire_quiescent_template`
     is set. That sysctl applies to all services, so `flow_expiry` sets it by the flags of all persistent ones:
@@ -86,7 +87,7 @@ class Decision(NamedTuple):
     ends_persistence: bool = False
     ejects: bool = False
     keeps_persistence: bool = False
-    factor: int = 1
+    has_idle_server: bool = False
     scaled_weights: list[int | None] | None = None
 
 
@@ -96,6 +97,8 @@ def decide(service: ServiceState, factor: int = 0) -> Decision:
     vs = service.vs
     weights: list[int | None] = []
     diverts = vs.moves_flows  # lvs_move_flows of global_defs
+    sorry = sorry_weight(service)
+    has_idle_server = vs.moves_flows or sorry == 0
     ends_persistence = False
     ejects = False
     keeps_persistence = False
@@ -113,7 +116,7 @@ def decide(service: ServiceState, factor: int = 0) -> Decision:
             is_finishing = server.finishing_since is not None
             # Persistent clients must also follow a failover (`has_backups`: BACKUP or BOTH), and the return.
             ends_persistence |= tier.has_backups or server.rs.is_backup or is_finishing
-            diverts |= state in (State.DOWN, State.SUPPRESSED) and vs.scheduler in ("sh", "mh")
+            has_idle_server |= not _is_zero_by_file(server, state)
             if vs.observe_clients and state in (State.EJECTED, State.DOWN):
                 ejects = True
             else:
@@ -122,8 +125,14 @@ def decide(service: ServiceState, factor: int = 0) -> Decision:
     factor = factor or scale.factor_of(service)
     scaled = scale.scaled(service, weights, factor) if factor > 1 else None
     return Decision(
-        weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence, factor, scaled
+        weights, sorry, diverts, ends_persistence, ejects, keeps_persistence, has_idle_server, scaled
     )
+
+
+def _is_zero_by_file(server: ServerState, state: State) -> bool:
+    """Return whether the weight 0 of a server has no other cause than `weight 0` in the file."""
+    rs = server.rs
+    return rs.weight == 0 and not rs.is_from_table and state is State.UP and server.override is None
 
 
 def tier_of(service: ServiceState) -> Tier:

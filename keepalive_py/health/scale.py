@@ -1,7 +1,7 @@
 """Multiply the weights of a service in the table, so that a part of a small weight has an effect. Pure.
 
-A slow start or an agent cannot reduce a weight of 1, because the table has whole numbers. Only the table gets
-the multiplied weights: the quorum, the log and the displays keep the configured scale.
+Only the table gets the multiplied weights: the quorum, the log and the displays keep the configured scale.
+`config.weight_factor` has the limits, with their reasons.
 """
 
 from __future__ import annotations
@@ -9,11 +9,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from keepalive_py.config.weight_factor import SCALED_SCHEDULERS, weight_factor
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 
-# These use only the ratios of the weights. `sh` gives a server as many of its 256 buckets as it has weight.
-SCALED_SCHEDULERS: Final = ("wrr", "wlc", "mh")
-FINE_ENOUGH: Final = 10  # from this weight on, each step of a slow start has an effect
 MAX_SCALED: Final = 32767  # the largest weight that every dataplane takes
 
 
@@ -24,10 +22,9 @@ def factor_of(*services: ServiceState) -> int:
     if not any(map(_reduces_weights, services)):
         return 1
     servers = [server for service in services for server in service.servers if not server.rs.is_from_table]
-    if not any(0 < server.rs.weight < FINE_ENOUGH for server in servers):
-        return 1
-    largest = max(max(server.rs.weight, server.permitted_weight) for server in servers)
-    return max(1, min(FULL, MAX_SCALED // largest))
+    weights = [server.rs.weight for server in servers]
+    largest = max((max(server.rs.weight, server.permitted_weight) for server in servers), default=0)
+    return weight_factor(weights, largest)
 
 
 def _reduces_weights(service: ServiceState) -> bool:

@@ -44,7 +44,7 @@ from keepalive_py.lab.acceptance_node import (
     extra_ports,
     virtual_server,
 )
-from keepalive_py.lab.acceptance_promises import Promises, require
+from keepalive_py.lab.acceptance_promises import Promises, StepSkipped, require
 from keepalive_py.lab.daemons import Daemon
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import DPVS, IPVS
@@ -60,10 +60,6 @@ REQUESTS: Final = 60
 DPVS_REQUESTS = 300
 DPVS_TOLERANCE = 20
 TAKEOVER_PAUSE: Final = 0.1  # s between two connections during a takeover, or while the doctor runs
-
-
-class StepSkipped(Exception):
-    """A step does not apply; the text says why."""
 
 
 class Acceptance:

@@ -22,7 +22,7 @@ from keepalive_py.lab.acceptance_node import QUICK_CHECKS, SETTLE_TIMEOUT, Node,
 from keepalive_py.lab.waiting import LabError, equal, eventually
 from keepalive_py.net import DPVS, IPVS, NFTABLES
 
-__all__ = ["Promises", "require"]
+__all__ = ["Promises", "StepSkipped", "require"]
 
 STEP_PORT: Final = 81  # of the service that a step adds
 EVEN: Final = (1, 1, 1)
@@ -30,6 +30,10 @@ PERSISTENT: Final = "persistence_timeout 300"
 SAMPLE: Final = 12  # new connections that show who serves
 ENDED: Final = "nobody"  # in place of a server's name, for a connection that was reset
 UDP_WATCH: Final = 3.0  # s; longer than the daemon lets the flows of a drained server go on
+
+
+class StepSkipped(Exception):
+    """A step does not apply; the text says why."""
 
 
 def require(condition: object, otherwise: str) -> None:
@@ -64,6 +68,7 @@ class Promises:
             "disable": self.disable,
             "UDP drain": self.drain_udp,
             "backup servers": self.backup,
+            "hashed drain": self.drain_hashed,
             "persistence": self.persistence,
             "sticky drain": self.drain_persistent,
             "sticky weight 0": self.weight_zero_persistent,
@@ -227,6 +232,19 @@ class Promises:
         self.require_answer(connection, backup)
         self.node.wait_weights(self._main_weights)  # the main service has lost the stopped server too
         return "serve only while the primary is down; their open connections go on after its return"
+
+    def drain_hashed(self) -> str:
+        if self._is_dpvs:
+            raise StepSkipped("DPVS has no `sh`")
+        self.serve("lb_algo sh")
+        self.wait_serving(SERVERS)
+        connection, server = self.open_connection()
+        with self.override("drain", server):
+            self.require_moved(server)
+            self.require_answer(connection, server)
+        self.wait_serving(SERVERS)
+        equal(self.new_connections, {server}, within=SETTLE_TIMEOUT, what="the client's server")
+        return "with `sh`, the client moves to one other server, and returns; its open connection goes on"
 
     # ------------------------------------------------------------ persistence
 

@@ -7,6 +7,9 @@ The steps for each service have this order:
 3. Deletions of destinations, then of local addresses.
 4. The address ranges that get the service's firewall mark.
 
+An edit that returns a service to a hash without fallback comes after its destinations, because such a hash
+refuses the clients of a server that still has weight 0.
+
 Removed services come at the end; the kernel deletes their destinations with them.
 
 Servers are enabled before others are taken out. So a pool that has a usable server (weight > 0) in both
@@ -19,6 +22,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import replace
 
 from keepalive_py.net import Address, Endpoint
+from keepalive_py.plan.hashing import refuses_for_weight_zero
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -61,12 +65,16 @@ def _new_service_steps(entry: ServiceEntry) -> list[Step]:
 def _changed_service_steps(have: ServiceEntry, want: ServiceEntry) -> list[Step]:
     key = want.service.key
     steps: list[Step] = []
-    if have.service != want.service:
-        steps.append(EditService(want.service))
+    edits: list[Step] = [] if have.service == want.service else [EditService(want.service)]
+    edits_last = bool(edits) and refuses_for_weight_zero(want.service, have)
+    if not edits_last:
+        steps += edits
     steps += _local_address_steps(AddLocalAddress, want, have.local_addresses)
     # Dicts remember the hashes of their keys, so comparing them first is faster than looking up each server.
     if have.destinations is not want.destinations and have.destinations != want.destinations:
         steps += _destination_steps(key, have.destinations, want.destinations)
+    if edits_last:
+        steps += edits
     steps += _local_address_steps(DeleteLocalAddress, have, want.local_addresses)
     steps += _fwmark_steps(want, have.fwmark_ranges)
     return steps

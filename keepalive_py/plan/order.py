@@ -6,13 +6,9 @@ when it is deleted and added again. Its connections survive that, unless `expire
 
 from __future__ import annotations
 
-from typing import Final
-
 from keepalive_py.plan.diff import add_steps
 from keepalive_py.plan.steps import DeleteDestination, Step
 from keepalive_py.plan.table import Destination, ServiceEntry
-
-HASHING: Final = ("sh", "dh", "mh")
 
 
 def misplaced(want: ServiceEntry, have: ServiceEntry) -> list[Destination]:

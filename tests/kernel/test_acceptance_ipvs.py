@@ -18,4 +18,4 @@ def test_the_ipvs_dataplane_is_accepted():
     assert done.stdout.startswith("Testing the ipvs dataplane")
     left_out = [line[10:26].strip() for line in done.stdout.splitlines() if line.startswith("left out")]
     assert left_out == ["client address", "DPVS restarts"]
-    assert done.stdout.count("\npassed ") == 25
+    assert done.stdout.count("\npassed ") == 26

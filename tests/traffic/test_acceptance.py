@@ -30,7 +30,7 @@ def test_the_nftables_dataplane_is_accepted():
     assert done.returncode == 0, done.stdout + done.stderr
     left_out = [line[10:26].strip() for line in done.stdout.splitlines() if line.startswith("left out")]
     assert left_out == ["client address", "DPVS restarts", "takeover"]
-    assert done.stdout.count("\npassed ") == 24
+    assert done.stdout.count("\npassed ") == 25
     assert done.stdout.endswith("\nThe test has passed. Removing its network.\n")
 
 

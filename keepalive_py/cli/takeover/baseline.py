@@ -16,6 +16,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.takeover import recall_from
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
 from keepalive_py.dataplane import choose
+from keepalive_py.dataplane.fullnat.patched_kernel import is_patched
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import decide
@@ -93,6 +94,7 @@ class Baseline:
                 holds=ipvs.service_options,  # the options of a service that this kernel can store
                 marks=marks,
                 dataplane=ipvs.name,
+                sh_has_fallback=not is_patched(ipvs),
             )
 
     def lost(self) -> list[str]:

@@ -26,6 +26,7 @@ from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.vrrp_trackers import WEIGHT_ADVICE, effective_trackers
+from keepalive_py.config.weight_factor import MAX_MULTIPLIED, SCALED_SCHEDULERS, weight_factor
 from keepalive_py.net import Address, Protocol
 
 __all__ = ["RULES", "lint", "lint_across_services", "lint_service", "notes"]
@@ -62,6 +63,9 @@ def lint_across_services(config: Config) -> list[Diagnostic]:
 
 def notes(config: Config) -> Iterator[Diagnostic]:
     """Yield what is worth knowing, but must not fail a pipeline that requires `lint` to find nothing."""
+    for vs in config.virtual_servers:
+        for note in _agent_without_steps(vs):  # its `drain` and `down` work at any weight
+            yield replace(note, severity=Severity.NOTE)
     for instance in config.vrrp_instances.values():
         for tracker in effective_trackers(instance, config) if instance.nopreempt else ():
             if tracker.weight and tracker.kind != "file":  # the value of a file can also cause a fault
@@ -271,15 +275,44 @@ def _slow_start_without_steps(_: Config, vs: VirtualServer) -> Iterator[Diagnost
             f"slow_start has no effect with lb_algo {vs.scheduler}, which does not look at weights",
             vs.where,
         )
-    elif vs.scheduler not in ("wrr", "wlc", "mh") and any(
-        0 < rs.weight < MAX_STEPS for rs in vs.real_servers
-    ):
+    elif vs.scheduler in (*SCALED_SCHEDULERS, "mh"):
+        if fixed := _servers_of_weight_one(vs):
+            summary = f"slow_start cannot reduce the weight 1 of {fixed[0].label}"
+            yield _warning("slow-start-in-few-steps", summary, vs.where, _weight_advice(vs))
+    elif any(0 < rs.weight < MAX_STEPS for rs in vs.real_servers):
         yield _warning(
             "slow-start-in-few-steps",
             f"slow_start has {MAX_STEPS} steps, and a weight below {MAX_STEPS} has fewer (1: none)",
             vs.where,
-            "use wrr, wlc or mh, whose weights the daemon multiplies",
+            _weight_advice(vs),
         )
+
+
+def _agent_without_steps(vs: VirtualServer) -> Iterator[Diagnostic]:
+    with_agent = [rs for rs in vs.real_servers if any(check.KIND == "AGENT_CHECK" for check in rs.checks)]
+    if not with_agent or vs.scheduler not in WEIGHING:
+        return
+    for rs in _servers_of_weight_one(vs):
+        if rs in with_agent:
+            summary = f"the percentage of an agent cannot reduce the weight 1 of {rs.label}"
+            yield _warning("agent-without-steps", summary, rs.where, _weight_advice(vs))
+            return
+
+
+def _servers_of_weight_one(vs: VirtualServer) -> list[RealServer]:
+    """Return the servers that have weight 1 in the table, although a slow start or an agent is in use."""
+    weights = [rs.weight for rs in vs.real_servers]
+    if vs.scheduler in SCALED_SCHEDULERS and weight_factor(weights, max(weights, default=0)) > 1:
+        return []
+    return [rs for rs in vs.real_servers if rs.weight == 1]
+
+
+def _weight_advice(vs: VirtualServer) -> str:
+    if vs.scheduler in SCALED_SCHEDULERS:
+        return f"no weight is multiplied beyond {MAX_MULTIPLIED}: raise this one, or lower the largest"
+    if vs.scheduler in ("sh", "mh"):
+        return "use wrr or wlc; with a hash, larger weights would also move the clients of other servers"
+    return "use larger weights, or wrr or wlc, whose weights the daemon multiplies"
 
 
 def _damping_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:

@@ -19,6 +19,7 @@ from keepalive_py.daemon.balancer.flow_expiry import FlowExpiry
 from keepalive_py.daemon.balancer.reload_changes import BATCH_SIZE
 from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.dataplane.fullnat.patched_kernel import is_patched
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.health.decision import Decision, decide
 from keepalive_py.health.override import Override
@@ -27,6 +28,7 @@ from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Address
 from keepalive_py.plan.desired import desired, removes_idle_servers, sharing, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation, allocate
+from keepalive_py.plan.hashing import gains_persistence
 from keepalive_py.plan.selection import parse_name
 from keepalive_py.plan.table import ServiceKey, Table
 
@@ -52,6 +54,7 @@ class DesiredTable:
         self.withheld = withheld  # returns the services that get no servers, to keep denied clients out
         self._running = running
         self._dataplane = dataplane
+        self._is_patched = is_patched(dataplane)
         self._overrides = overrides
         self._expiry = expiry
         self._services: Sequence[ServiceState] = ()
@@ -119,6 +122,7 @@ class DesiredTable:
             holds=self._dataplane.service_options,  # the options that the dataplane supports
             marks=self.fwmarks,
             dataplane=self._dataplane.name,
+            sh_has_fallback=not self._is_patched,
         )
 
     def _decide(self, service: ServiceState, withheld: Collection[ServiceKey], factor: int) -> Decision:
@@ -133,7 +137,8 @@ class DesiredTable:
         service.removes_idle = removes_idle_servers(service.vs, self._dataplane.name)
         decision = decide(service, factor)
         self._overrides.report_empty_pool(service)
-        self._expiry.before_change(service, decision)
+        has_substitute = self._is_patched and gains_persistence(service.vs, decision)
+        self._expiry.before_change(service, decision, gains_persistence=has_substitute)
         return decision
 
     def find(self, overrides: Iterable[Override]) -> Iterator[int]:

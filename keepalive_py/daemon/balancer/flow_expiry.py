@@ -81,14 +81,15 @@ class _PersistenceNeeds:
         self.ejecting: set[ServiceState] = set()  # they should leave: the server is ejected
         self.keeping: set[ServiceState] = set()  # they should stay
 
-    def record(self, service: ServiceState, decision: Decision) -> None:
+    def record(self, service: ServiceState, decision: Decision, *, gains_persistence: bool) -> None:
+        """Persistence that only replaces a hash must keep no client at a server with weight 0."""
         for services, applies in (
             (self.ending, decision.ends_persistence),
-            (self.ejecting, decision.ejects),
-            (self.keeping, decision.keeps_persistence),
+            (self.ejecting, decision.ejects or gains_persistence),
+            (self.keeping, decision.keeps_persistence and not gains_persistence),
         ):
             services.discard(service)
-            if service.vs.persistence_timeout and applies:
+            if applies and (service.vs.persistence_timeout or gains_persistence):
                 services.add(service)
 
     def keep_only(self, present: Collection[ServiceState]) -> None:
@@ -330,13 +331,14 @@ class FlowExpiry(Component):
 
     # ------------------------------------------------------------ following the changes of pools
 
-    def before_change(self, service: ServiceState, decision: Decision) -> None:
-        """Set the sysctls for the pool that a service is about to get."""
+    def before_change(self, service: ServiceState, decision: Decision, *, gains_persistence: bool) -> None:
+        """Set the sysctls for the pool that a service is about to get. See `plan.hashing` for the flag."""
         if not self._uses_ipvs:
             return
         may_need_sysctl = (
             decision.ends_persistence
             or service.vs.persistence_timeout
+            or gains_persistence
             or service in self._servers_to_disconnect
             or service in self._persistence.ending
             or service in self._persistence.ejecting
@@ -347,7 +349,7 @@ class FlowExpiry(Component):
             return
         before = self._needed_sysctls()
         self._record_servers_to_disconnect(service)
-        self._persistence.record(service, decision)
+        self._persistence.record(service, decision, gains_persistence=gains_persistence)
         self._disconnection.start_if_pending()
         if self._needed_sysctls() != before:
             self._set_sysctls()

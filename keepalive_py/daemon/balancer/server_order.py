@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from keepalive_py.plan.desired import MAGLEV
-from keepalive_py.plan.order import HASHING, misplaced, move_steps
+from keepalive_py.plan.hashing import HASHING
+from keepalive_py.plan.order import misplaced, move_steps
 from keepalive_py.plan.steps import Step
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem

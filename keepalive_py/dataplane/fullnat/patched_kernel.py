@@ -3,23 +3,25 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config
+from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
+from keepalive_py.dataplane.fullnat.source_hash import source_hash_problems
 from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.net import Protocol
 from keepalive_py.plan.desired import slots
-from keepalive_py.plan.table import ServiceKey
+from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system import log
 
-__all__ = ["SENDS_TOA", "PatchedKernel", "forwarder_of", "toa_switched_off"]
+__all__ = ["SENDS_TOA", "PatchedKernel", "forwarder_of", "is_patched", "toa_switched_off"]
 
 NAME: Final = "the FULLNAT kernel"
 SENDS_TOA: Final = "net/ipv4/vs/fullnat_toa_entry"
@@ -36,6 +38,10 @@ def forwarder_of(dataplane: Dataplane) -> str:
     return NAME if isinstance(inner, SnatDataplane) and inner.in_kernel else dataplane.name
 
 
+def is_patched(dataplane: Dataplane) -> bool:
+    return forwarder_of(dataplane) == NAME
+
+
 def toa_switched_off(where: str = "") -> Problem:
     what = "the servers do not get the client's address"
     name = dotted(SENDS_TOA)
@@ -45,17 +51,21 @@ def toa_switched_off(where: str = "") -> Problem:
 class PatchedKernel(Component):
     """The component that reports these settings.
 
-    It is idle on other kernels, and reads a setting only if the configuration needs it."""
+    It is idle on other kernels, and reads a setting only if the configuration needs it. `table` returns the
+    services that the kernel has."""
 
     name = "patched kernel"
 
-    def __init__(self, dataplane: Dataplane) -> None:
-        self._is_patched = forwarder_of(dataplane) == NAME
+    def __init__(self, dataplane: Dataplane, table: Callable[[], Table] = dict) -> None:
+        self._is_patched = is_patched(dataplane)
+        self._table = table
+        self._config = Config()
         self._suspects: list[tuple[str, str, Problem]] = []  # a setting, its harmful value, and the harm
 
     async def configure(self, config: Config) -> None:
         if not self._is_patched:
             return
+        self._config = config
         dropped = merged(map(_udp_dropped, _udp_beside_tcp(config)))
         self._suspects = [(DROPS_UDP, "1", problem) for problem in dropped]
         if any(isinstance(block, Toa) and block.insert for block in config.extensions.get("toa", ())):
@@ -63,11 +73,16 @@ class PatchedKernel(Component):
         for problem in self.problems():
             log.condition(problem.kind, f"Problem: {problem}; remedy: {problem.remedy}")
 
+    async def follow_pools(self, change: PoolChange) -> None:
+        if self._is_patched:
+            self._config = change.config
+
     def problems(self) -> Iterator[Problem]:
         for setting, value, problem in self._suspects:
             with contextlib.suppress(OSError):
                 if read_sysctl(setting) == value:
                     yield problem
+        yield from merged(source_hash_problems(self._config, self._table()))
 
 
 def _udp_beside_tcp(config: Config) -> list[ServiceKey]:

@@ -8,7 +8,7 @@ from strategies import loaded
 
 from keepalive_py import library
 from keepalive_py.cli.ctl import main
-from keepalive_py.config.tools.lint import lint
+from keepalive_py.config.tools.lint import lint, notes
 
 SERVICE = """
 virtual_server 192.0.2.1 80 {{
@@ -117,3 +117,16 @@ def test_a_weight_beside_nopreempt_is_a_note_that_fails_no_pipeline(tmp_path, ca
     assert output.out.strip() == "[]"
     assert ("remove the weight" in output.err) == is_noted
     assert library.lint(library.load(file)) == []
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "other_weight", "can_act"),
+    [("wrr", 1, True), ("wlc", 50, True), ("wlc", 51, False), ("mh", 1, False), ("sed", 1, False)],
+)
+def test_a_weight_that_cannot_be_reduced_is_told(scheduler, other_weight, can_act):
+    other = f"real_server 192.0.2.3 80 {{\nweight {other_weight}\n{SOUND}\n}}"
+    more = f"lb_algo {scheduler}\nslow_start 10\n{other}"
+    server = "AGENT_CHECK { connect_port 9999 }"
+    config = loaded(SERVICE.format(more=more, server=server, protocol="TCP", kind="NAT")).config
+    told = [each.code for each in (*lint(config), *notes(config))]
+    assert told == ([] if can_act else ["slow-start-in-few-steps", "agent-without-steps"])
