@@ -1,6 +1,8 @@
 """Access lists with the nftables dataplane."""
 
+import contextlib
 import errno
+from ipaddress import ip_address
 from types import SimpleNamespace
 
 import pytest
@@ -14,10 +16,13 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capabilities import Capabilities
+from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import ACCESS_COPY, ACCESS_TABLE
+from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.fwmarks import FwmarkAllocation
+from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey
 
 
 def test_a_service_that_leaves_is_closed_until_the_table_has_followed(chain):
@@ -70,3 +75,17 @@ def test_the_former_list_holds_if_the_next_is_filled_only_in_part(chain, monkeyp
         expect(chain, range(18, 32), VIP[4])
     finally:
         chain.node.run(lists.close(keep_table=True))
+
+
+def test_services_without_a_list_are_written_before_the_lists_are_restored(chain):
+    guarded, free = (ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address(VIP[4]), n)) for n in (80, 81))
+
+    def write():
+        present_at_restore = []
+        with contextlib.closing(ServiceTable()) as table:
+            table.has_list = lambda key: key == guarded
+            table.restore_lists = lambda: present_at_restore.append(set(table.contents.services))
+            assert table.change({key: ServiceEntry(Service(key)) for key in (guarded, free)}) == {}
+            return present_at_restore, set(table.contents.services)
+
+    assert chain.node.call(write) == ([{free}], {guarded, free})

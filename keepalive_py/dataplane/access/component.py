@@ -28,7 +28,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.dataplane.access import rules
 from keepalive_py.dataplane.access.connections import DeniedConnections
-from keepalive_py.dataplane.access.policy import Policies
+from keepalive_py.dataplane.access.policy import OPEN, Policies
 from keepalive_py.dataplane.access.table import AccessTables, existing, guarded_services
 from keepalive_py.dataplane.capabilities import ACCESS_LISTS, Capabilities
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
@@ -132,6 +132,7 @@ class AccessLists(Component):
         self._condition = Condition()  # runs `_maintain` in a loop, and shows its problems in the status
         self._retry_pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()  # all services at the last `_rebuild_lists`
+        self._guarded: Collection[ServiceKey] = ()  # those with a list then, and the lingering ones
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
         self._repair_failed = False
         self._install_error = ""  # why no list is in force
@@ -140,8 +141,8 @@ class AccessLists(Component):
         self._refused_packets: dict[str, int] = {}  # by service
         layer = snat_layer(writer.dataplane)  # the dataplane without its wrapper for firewall marks
         if isinstance(layer, NftablesDataplane):
-            # Register with the dataplane, so that it restores the lists before each of its own transactions.
-            layer.before_each_change(self._restore)
+            # Register with the dataplane, so that it restores the lists before it writes their services.
+            layer.before_each_change(lambda key: key in self._guarded, self._restore)
 
     async def prepare(self, config: Config) -> None:
         """Put the lists in force before their services exist.
@@ -335,6 +336,7 @@ class AccessLists(Component):
         # During a reload all dropped services count as lingering, because they have yet to be removed.
         self._lingering = unconfigured if has_old_services else self._still_in_kernel(unconfigured)
         policies = policies | dict.fromkeys(self._lingering, rules.CLOSED)
+        self._guarded = {key for key, policy in policies.items() if policy != OPEN}
         self._clients = rules.ClientSets(source.config, self._clients)
         lists = rules.table(policies, self._clients)
         # Clients that are denied now may have connected under the old lists, or while none was in force.
