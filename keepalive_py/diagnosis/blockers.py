@@ -31,6 +31,7 @@ from keepalive_py.problem import Problem, Severity
 # listener on all addresses does not show that a virtual address is in use.
 HOST_PORTS: Final = frozenset((22, 68, 111, 123, 161, 179, 546, 3784, 3785, 4784, 9100))
 FIRST_EPHEMERAL_PORT: Final = 32768
+CLOSED: Final = "its services are closed, because their clients would bypass the firewall"
 NO_ROUTE: Final = "this node has no default route to the clients"
 
 
@@ -42,6 +43,7 @@ class HostFaults:
     forwarding_off: frozenset[Family] = frozenset()  # the families that the kernel does not forward
     routed_methods: frozenset[Forwarding] = TRANSLATED  # the methods that need the kernel's forwarding
     refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)  # `refusals_by_service`
+    closed: frozenset[ServiceKey] = frozenset()  # the services that the fallback to nftables keeps closed
     has_ipvs: bool = False
     listeners: frozenset[Listener] = frozenset()  # the sockets for which `may_serve_clients` holds
     used_locally: frozenset[ServiceKey] = frozenset()  # services of which this node is itself a client
@@ -186,6 +188,8 @@ def blocker(service: Service, faults: HostFaults, cut_off: Sequence[Server]) -> 
     refused = faults.refusals.get(service.table_key, {})
     if faults.no_dataplane_reason:
         return faults.no_dataplane_reason
+    if service.key in faults.closed:
+        return CLOSED
     if clients_certainly_fail(service, faults, cut_off) and len(cut_off) == len(service.servers):
         return f"{dotted(FORWARDING[service.key.family])} is 0"
     methods = {server.forwarding for server in service.servers}

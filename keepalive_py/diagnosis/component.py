@@ -139,6 +139,7 @@ class DiagnosisSource:
     writer: TableWriter
     fwmarks: Callable[[], FwmarkAllocation]
     diagnostics: Callable[[], tuple[Diagnostic, ...]]
+    closed: Callable[[], Collection[ServiceKey]] = frozenset
 
 
 class Diagnosis(Component):
@@ -412,6 +413,7 @@ class Diagnosis(Component):
             ),
             used_locally=self._used_locally if forwarding_off else frozenset(),
             refusals=blockers.refusals_by_service(refused_changes, self._writer.mirror.entries),
+            closed=frozenset(self._source.closed()),
         )
         if faults != NO_FAULT:
             listeners, _ = await self._in_thread(local_programs)

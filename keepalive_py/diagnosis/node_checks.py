@@ -42,6 +42,7 @@ from keepalive_py.diagnosis.firewall import (
     Drop,
     Hook,
     Packet,
+    Ruleset,
     dropping,
     translating_rule,
 )
@@ -426,7 +427,7 @@ def _is_forwarding_off_only_on(family: Family, link: str) -> bool:
 
 
 def dropped_from_outside(
-    ruleset: KernelRuleset, host: Host, hook: Hook, packet: Packet, before: int = 1 << 31
+    ruleset: Ruleset, host: Host, hook: Hook, packet: Packet, before: int = 1 << 31
 ) -> Drop | None:
     """Return what drops a packet, on whichever interface it arrives; None if it may pass on any.
 

@@ -3,11 +3,12 @@
 import contextlib
 import json
 import sys
+from pathlib import Path
 
 import pytest
 from lab.chain import CLIENT, VIP, Chain, ask, service
 
-from keepalive_py.lab.waiting import eventually
+from keepalive_py.lab.waiting import LabError, eventually
 
 # The daemon, which finds no IPVS whatever the kernel has.
 PROGRAM = f"""#!{sys.executable}
@@ -28,13 +29,14 @@ def chain(tmp_path):
         program = tmp_path / "keepalive-py"
         program.write_text(PROGRAM)
         program.chmod(0o755)
+        (tmp_path / "keepalive-ctl").symlink_to(Path(built.daemon.program).with_name("keepalive-ctl"))
         built.daemon.program = str(program)
         yield built
 
 
-def ban(chain):
-    rule = f"ip saddr {CLIENT[4]} tcp dport 80 drop"
-    table = f"table inet filter {{\nchain input {{\ntype filter hook input priority 0\n{rule}\n}}\n}}\n"
+def ban(chain, rules=f"ip saddr {CLIENT[4]} tcp dport 80 drop", more=""):
+    hook = "type filter hook input priority 0"
+    table = f"table inet filter {{\n{more}\nchain input {{\n{hook}\n{rules}\n}}\n}}\n"
     chain.node.output(["nft", "-f", "-"], stdin=table)
 
 
@@ -63,13 +65,55 @@ def test_a_new_service_stays_closed_until_the_rule_is_gone(chain):
     eventually(lambda: is_served(chain), within=60, what=chain.daemon.tail)
 
 
-def test_the_keyword_opens_a_service_that_a_reload_has_added(chain):
+def refusal(chain, *words):
+    with pytest.raises(LabError) as error:
+        chain.ctl(*words)
+    return str(error.value)
+
+
+def test_a_reload_that_would_close_a_service_is_refused_and_the_keyword_opens_it(chain):
     ban(chain)
     chain.run(OTHER)
-    chain.run(WEB, OTHER)
+    chain.daemon.config.write_text(WEB + OTHER)
+    assert "would bypass the firewall" in refusal(chain, "reload", "--preview")
+    assert "would bypass the firewall" in refusal(chain, "reload")
+    chain.ctl("reload", "--confirm")
     assert not is_served(chain)
+    chain.run(WEB, OTHER, service(4, 82, method="NAT"))  # what is closed already blocks no other edit
     chain.run(service(4, 80, "bypass_input_filter", method="NAT"), OTHER)
     eventually(lambda: is_served(chain), within=20, what=chain.daemon.tail)
+
+
+def test_a_ban_on_all_ports_closes_nothing_and_is_critical(chain):
+    ban(chain, "ip saddr 203.0.113.9 drop")
+    chain.run(WEB)
+    chain.run(WEB, OTHER)
+    assert (is_served(chain), is_served(chain, 81)) == (True, True)
+    text = eventually(lambda: chain.problems().get("filter_bypassed"), within=20, what=chain.daemon.tail)
+    assert "critical" in text
+
+
+def test_a_rollback_opens_a_removed_service_also_after_a_boot(chain):
+    chain.run(WEB, OTHER)
+    ban(chain)
+    chain.run(OTHER)
+    chain.daemon.config.write_text(WEB + OTHER)
+    assert "would serve clients that the firewall denies" in refusal(chain, "reload", "--preview")
+    chain.daemon.stop()
+    chain.node.output(["nft", "flush", "ruleset"])
+    ban(chain)
+    chain.run(OTHER)
+    chain.ctl("config", "rollback", "1")
+    assert is_served(chain)
+
+
+@pytest.mark.parametrize(("services", "is_given_up"), [((WEB,), True), ((WEB, OTHER), False)])
+def test_an_address_is_given_up_only_if_all_its_services_are_closed(chain, services, is_given_up):
+    ban(chain)
+    chain.run(*services)
+    url = "http://localhost/v1/ready"
+    answer = chain.node.output(["curl", "-s", "--unix-socket", str(chain.daemon.control), url])
+    assert (f"cannot forward {VIP[4]}" in answer) == is_given_up
 
 
 @pytest.mark.parametrize("has_record", [True, False], ids=["this release", "0.10.0"])

@@ -4,9 +4,11 @@ Packets of IPVS pass the hook `input`, and those of the nftables dataplane do no
 IPVS, a service would admit the clients that `input` denies. Such a service gets no servers, until the
 firewall or the configuration changes. Other services are not affected.
 
-A service that has run on nftables is never closed for this, because a single ban in `input` would otherwise
-cause an outage. The diagnosis reports it as `filter_bypassed`. The state directory has a record of these
-services, so that a boot does not close them either.
+Closing is an outage, so it needs a rule about this service: one for its port, or one that admits only some
+clients. A ban of addresses on all ports closes nothing. Neither does any rule close a service that has run on
+nftables, also if it was removed since, because a rollback must be able to bring it back. The diagnosis
+reports both as `filter_bypassed`. The state directory has a record of these services, so that a boot does not
+close them either. A reload that would close a service, or bring one back past such a rule, is refused.
 """
 
 from __future__ import annotations
@@ -20,6 +22,7 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.writer import TableWriter
@@ -34,11 +37,12 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, typed
+from keepalive_py.system.stored import Format, Json, typed
 
 __all__ = ["FallbackGuard"]
 
 FILE: Final = Format("nftables_services.json", 2)
+MAX_REMOVED: Final = 10_000  # removed services in the record; the oldest are forgotten
 CLOSED: Final = Problem(
     "fallback_closed",
     "the service is not served, because without IPVS its clients would bypass the firewall",
@@ -60,12 +64,28 @@ class FallbackGuard(Component):
         self._is_fallback = is_automatic and self._dataplane == NFTABLES
         self._config = Config()
         self._opened: set[str] | None = None  # the services that have run on nftables; None before the start
-        self._saved: set[str] | None = None
+        self._removed: list[str] = []  # those of them that are no longer configured, the oldest first
+        self._saved: Json | None = None
         self._closed: dict[ServiceKey, Problem] = {}
         self._condition = Condition()  # looks again while a service is closed
 
     def withheld(self) -> Collection[ServiceKey]:
         return self._closed.keys()
+
+    async def review_reload(self, config: Config) -> list[Reason]:
+        if not self._is_fallback:
+            return []
+        running = _names(self._config) & (self._opened or set())
+        added = _with_servers(config) - running - set(map(str, self._closed))
+        reasons = []
+        for key, evidence in (await _find_restricted(config, added)).items():
+            if str(key) in (self._opened or ()):
+                text = f"{key} would serve clients that the firewall denies: {evidence}"
+                reasons.append(Reason(ReasonKind.BEHAVES_DIFFERENTLY, text))
+            else:
+                text = f"{key}: {CLOSED.what}: {evidence}; {CLOSED.remedy}"
+                reasons.append(Reason(ReasonKind.HOST_LOSS, text))
+        return reasons
 
     async def prepare(self, config: Config) -> None:
         """Close the services before they get servers. Those of the former configuration stay closed."""
@@ -100,9 +120,10 @@ class FallbackGuard(Component):
 
     def _recall(self) -> set[str]:
         """Return the services that last ran on nftables. Blocks."""
-        self._saved = self._state.load(FILE, lambda saved: set(typed(saved["services"], list)))
+        self._saved = self._state.load(FILE, _parse_record)
         if self._saved is not None:
-            return set(self._saved)
+            self._removed = self._saved["removed"]
+            return {*self._saved["services"], *self._removed}
         # 0.10.0 did not record its dataplane, so its services may have run on nftables.
         last = Generations(self._state).newest()
         return _with_servers(self._config) if last and last.services else set()
@@ -113,12 +134,16 @@ class FallbackGuard(Component):
             self._set_closed(await self._find_closed())
         opened = set[str]()
         if self._dataplane == NFTABLES:
-            stays_open = _names(self._config) & (self._opened or set())  # also while its pool is empty
-            opened = stays_open | (_with_servers(self._config) - set(map(str, self._closed)))
-        self._opened = opened
-        if opened != self._saved:
-            await asyncio.to_thread(self._state.save, FILE, {"services": sorted(opened)})
-            self._saved = opened
+            opened = (self._opened or set()) | (_with_servers(self._config) - set(map(str, self._closed)))
+        configured = opened & _names(self._config)
+        removed = opened - configured
+        earlier = [name for name in self._removed if name in removed]
+        self._removed = [*earlier, *sorted(removed.difference(earlier))][-MAX_REMOVED:]
+        self._opened = configured.union(self._removed)
+        record = {"services": sorted(configured), "removed": self._removed}
+        if record != self._saved:
+            await asyncio.to_thread(self._state.save, FILE, record)
+            self._saved = record
         return merged(self._closed.values())
 
     def _set_closed(self, closed: dict[ServiceKey, Problem]) -> None:
@@ -127,30 +152,37 @@ class FallbackGuard(Component):
         self._closed = closed
 
     async def _find_closed(self) -> dict[ServiceKey, Problem]:
-        config = self._config
-        unopened = _with_servers(config) - (self._opened or set())
-
-        def search() -> dict[ServiceKey, Problem]:
-            services = services_of(config, config.virtual_servers)
-            new = [service for service in services if str(service.key) in unopened]
-            try:
-                evidence = run_in(config.global_defs.net_namespace_ipvs, lambda: dict(_bypasses(config, new)))
-            except (KeepaliveError, OSError) as error:
-                evidence = {service.key: f"the firewall cannot be read: {error}" for service in new}
-            return {key: replace(CLOSED, where=str(key), evidence=text) for key, text in evidence.items()}
-
-        return await asyncio.to_thread(search) if unopened else {}
+        unopened = _with_servers(self._config) - (self._opened or set())
+        evidence = await _find_restricted(self._config, unopened)
+        return {key: replace(CLOSED, where=str(key), evidence=text) for key, text in evidence.items()}
 
 
-def _bypasses(config: Config, services: Sequence[Service]) -> Iterator[tuple[ServiceKey, str]]:
-    """Yield the services for which `filter_bypassed` would be critical, each with the evidence. Blocks."""
+def _parse_record(saved: Json) -> Json:
+    return {"services": typed(saved["services"], list), "removed": typed(saved.get("removed", []), list)}
+
+
+async def _find_restricted(config: Config, names: Collection[str]) -> dict[ServiceKey, str]:
+    """Return those of the named services whose clients `input` restricts, or may, each with the evidence."""
+
+    def search() -> dict[ServiceKey, str]:
+        services = [each for each in services_of(config, config.virtual_servers) if str(each.key) in names]
+        try:
+            return run_in(
+                config.global_defs.net_namespace_ipvs, lambda: dict(_restrictions(config, services))
+            )
+        except (KeepaliveError, OSError) as error:
+            return {service.key: f"the firewall cannot be read: {error}" for service in services}
+
+    return await asyncio.to_thread(search) if names else {}
+
+
+def _restrictions(config: Config, services: Sequence[Service]) -> Iterator[tuple[ServiceKey, str]]:
     with contextlib.closing(NodeChecks(config, NFTABLES)) as checks:
         filters = InputFilters(checks, Policies(config))
         for service in services:
             # The sorry server gets clients too.
-            for problem in filters.bypassed(replace(service, servers=service.servers + service.sorry)):
-                if problem.severity is Severity.CRITICAL:
-                    yield service.key, problem.evidence
+            if evidence := filters.restriction(replace(service, servers=service.servers + service.sorry)):
+                yield service.key, evidence
 
 
 def _names(config: Config) -> set[str]:
