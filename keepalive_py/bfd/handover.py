@@ -36,7 +36,7 @@ def export_instance(instance: BfdInstance) -> dict[str, Any]:
 def parse_instance(saved: Mapping[str, Any]) -> BfdInstance:
     return BfdInstance(
         **{name: saved[name] for name in PLAIN_FIELDS},
-        ttl=saved["ttl"] if saved.get("has_ttl", True) else None,  # 0.10.0 always has one
+        ttl=saved["ttl"] if saved["has_ttl"] else None,
         neighbor=parse_address(saved["neighbor"]),
         source=parse_address(saved["source"]) if saved["source"] else None,
         authentication=Authentication(saved["authentication"]) if saved["authentication"] else None,

@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.client.formats import pluralize
-from keepalive_py.client.override_lines import named_socket, override_target, summary
-from keepalive_py.control.ending_command import ending_commands
+from keepalive_py.client.override_lines import override_target
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import parse_address
 
@@ -22,15 +21,10 @@ Row = dict[str, Any]
 
 
 class Progress(NamedTuple):
-    """What remains of a drain.
-
-    `is_watched`: a daemon that is not upgraded yet is still listening for a successor, and may end the drain.
-    It does so for a limited time, which the caller has to wait for even after its own timeout.
-    """
+    """What remains of a drain."""
 
     is_complete: bool
     text: str
-    is_watched: bool = False
 
 
 def time_to_wait(seconds: float, created: Sequence[Row]) -> float:
@@ -48,10 +42,9 @@ def progress_of(listing: Row, target: Row, created: Sequence[Row]) -> Progress:
     # The drain of the whole node is listed with the address "".
     vip = "" if target["node"] else str(parse_address(target["vip"]))
     drains = [drain for drain in listing["addresses"] if drain["vip"] == vip]
-    successor = _successor_of(created[0], drains, named_socket(target)) if created else None
     if not drains:
         raise KeepaliveError(f"{vip or 'the node'} is no longer drained")
-    return _progress_of_addresses(drains[0], successor)
+    return _progress_of_addresses(drains[0])
 
 
 def _progress_of_servers(listing: Row, created: Sequence[Row], *, is_local: bool) -> Progress:
@@ -80,35 +73,7 @@ def _progress_of_servers(listing: Row, created: Sequence[Row], *, is_local: bool
     return Progress(False, f"{pluralize(count, 'connection')} left{where}")
 
 
-def _successor_of(created: Row, drains: list[Row], control: str) -> Row | None:
-    """Return the daemon's watch for another VRRP master, or None if the drain came without one.
-
-    Raises KeepaliveError if the watched drain has ended.
-    """
-    if (created.get("successor") or {}).get("state") != "pending":
-        return None
-    # A newer drain with the same reason has replaced this one. An older one has returned after its end.
-    same_reason = (drain for drain in drains if drain["reason"] == created["reason"])
-    own = next((drain for drain in same_reason if drain["created_at"] >= created["created_at"]), None)
-    if own is not None:
-        return dict(
-            own["successor"] or {"state": "not_verified", "evidence": "the watch for a successor was lost"}
-        )
-    lines = [
-        "this command's drain has ended, and no other node was heard to take over as VRRP master",
-        "  hint: repair the peer, or first switch over the application that it tracks; `keepalive-ctl vrrp` "
-        "on the peer shows why it is not master",
-        "  hint: --force keeps the drain and leaves the addresses with nobody, which is right for a lone "
-        "node",
-    ]
-    if drains:
-        lines.append(f"this node stays out by an earlier drain: {summary(drains[0])}")
-        lines += [f"  to bring it back: {command}" for command in ending_commands(drains, control)]
-    raise KeepaliveError("\n".join(lines))
-
-
-def _progress_of_addresses(drain: Row, successor: Row | None) -> Progress:
-    is_watched = successor is not None and successor["state"] == "pending"
+def _progress_of_addresses(drain: Row) -> Progress:
     # An address remains while this node announces it, and then while the routing daemon still exports it or
     # has not been asked yet ("pending"), or does not answer.
     exports = drain.get("exports", {})
@@ -120,11 +85,8 @@ def _progress_of_addresses(drain: Row, successor: Row | None) -> Progress:
             evidence = export.get("evidence")
             announced.append(f"{address} ({evidence})" if evidence else address)
     if announced:
-        return Progress(False, f"still announced: {', '.join(announced)}", is_watched)
-    if is_watched:
-        return Progress(False, "listening for another VRRP master", is_watched)
-    results = [*exports.values(), successor] if successor else exports.values()
-    unverified = {result["evidence"] for result in results if result["state"] == "not_verified"}
+        return Progress(False, f"still announced: {', '.join(announced)}")
+    unverified = {export["evidence"] for export in exports.values() if export["state"] == "not_verified"}
     if unverified:
         return Progress(True, f"{NOT_VERIFIED}: {'; '.join(sorted(unverified))}")
     return Progress(True, "no longer announced")

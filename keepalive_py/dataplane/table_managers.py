@@ -95,12 +95,7 @@ class TableMark:
         self._socket = namespaces.run_in(namespace, lambda: socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         self._socket.setblocking(False)
         try:
-            try:
-                # Prefer the plain name, because earlier releases look only for it. If another daemon has it,
-                # add a random suffix.
-                self._socket.bind(MARK)
-            except OSError:
-                self._socket.bind(f"{MARK}/{os.urandom(8).hex()}")
+            self._socket.bind(f"{MARK}/{os.urandom(8).hex()}")  # several daemons may share the table
         except OSError:
             self._socket.close()
             raise
@@ -182,7 +177,7 @@ def _find_managers() -> dict[Manager, str]:
 def _find_our_daemons() -> dict[Manager, str]:
     managers = {}
     listed = (namespaces.thread_net() / "unix").read_text(errors="replace")
-    # The line of a mark ends in "@keepalive_py/ipvs" or "@keepalive_py/ipvs/SUFFIX", with "@" for the NUL.
+    # The line of a mark ends in "@keepalive_py/ipvs/SUFFIX", with "@" for the NUL. 0.11.0 may have no suffix.
     for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}(?:/\w+)?)$", listed, re.MULTILINE)):
         pid = find_listener(f"\0{name}")  # None: no trusted listener; 0: not visible in our PID namespace
         if pid not in (None, os.getpid()):

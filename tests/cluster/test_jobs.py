@@ -59,36 +59,31 @@ def test_released_scripts_work_on_each_node_of_a_mixed_cluster(tmp_path):
         equal(lambda: site.observe("blog"), (1, set(SERVERS[1:])), within=30, what="no exception")
 
 
-def our_command(daemon, line):
-    """Run this release's keepalive-ctl under sudo, and return its exit status."""
-    ctl = [Path(KeepalivePy.program).with_name("keepalive-ctl"), "--control", daemon.control]
+def our_command(daemon, line, program=KeepalivePy.program):
+    """Run the keepalive-ctl that lies beside `program` under sudo, and return its exit status."""
+    ctl = [Path(program).with_name("keepalive-ctl"), "--control", daemon.control]
     return subprocess.run(
         [*ctl, *line.split()], env={"SUDO_USER": "anna"}, check=False, timeout=90
     ).returncode
 
 
-def test_the_commands_work_with_a_daemon_of_the_last_release(tmp_path):
+def test_the_commands_and_daemons_of_this_and_the_last_release_work_together(tmp_path):
     programs = Installation(tmp_path / "venv", LAST_RELEASE).bin
     with contextlib.closing(Site(tmp_path, "pair", (programs, None))) as site:
-        for target in (A, "--node"):
-            lines = (f"drain {target} --wait 30s", f"undrain {target} --reason other", f"undrain {target}")
-            assert [our_command(site.daemons[0], line) for line in lines] == [0, 5, 0], target
+        for daemon, ctl in zip(site.daemons, (KeepalivePy.program, programs / "keepalive-py"), strict=True):
+            for target in (f"{A} --local", "--node"):
+                lines = (f"drain {target} --wait 30s", f"undrain {target} --reason x", f"undrain {target}")
+                assert [our_command(daemon, line, ctl) for line in lines] == [0, 5, 0], (ctl, target)
+            site.wait_served(site.masters)
 
 
 @pytest.mark.parametrize("kind", ["pair", "cluster"])
-def test_the_steps_of_an_upgrade_by_restart_work_with_the_running_daemon(kind, tmp_path):
+def test_the_drain_that_the_package_advises_works_with_a_daemon_that_needs_a_restart(kind, tmp_path):
     programs = Installation(tmp_path / "venv", BEFORE_UPGRADES_IN_PLACE).bin
     with contextlib.closing(Site(tmp_path, kind, (programs, programs))) as site:
-        first, second = site.daemons
-        drain = "drain --node --reason upgrade --wait 30s --lock-timeout 0"
-        for line in ("reload", "cluster may-stop", drain):
-            assert our_command(first, line) == 0, line
+        drain = "drain --node --reason upgrade --wait 30s"
+        assert our_command(site.daemons[0], drain) == 0
         site.wait_served(dict.fromkeys(VIPS, 1))
-        assert our_command(second, drain) == 1
-        assert kind == "pair" or our_command(second, "cluster may-stop") == 1
-        site.wait_served(dict.fromkeys(VIPS, 1))
-        assert our_command(first, "undrain --node --reason upgrade") == 0
-        site.wait_served(site.masters)
 
 
 def test_the_known_peers_and_a_kept_list_of_0_9_survive_an_upgrade_and_the_way_back(tmp_path):

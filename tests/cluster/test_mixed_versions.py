@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import shutil
 import subprocess
 import sys
 from functools import partial
@@ -20,6 +19,7 @@ from keepalive_py.cli.ctl import main
 from keepalive_py.client.api import NotAnswered, RequestRejected
 from keepalive_py.client.blocking import Client
 from keepalive_py.cluster.registrations import SERVER
+from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.waiting import equal
 
 TIMEOUT = 60.0  # s
@@ -104,42 +104,24 @@ async def test_each_node_follows_the_other(nodes, etcd, tmp_path):
         process.wait()
 
 
-async def test_a_node_of_the_last_release_never_takes_several_files_for_its_one(nodes, etcd, tmp_path):
+async def test_a_node_of_the_last_release_shares_several_files_with_this_one(etcd, tmp_path):
     program = Installation(tmp_path / "venv", LAST_RELEASE).bin / "keepalive-py"
+    homes = {name: tmp_path / name for name in ("old", "new")}
+    clients = {name: Client(str(home / "control")) for name, home in homes.items()}
     words = "-nlG -f main.conf -p p -c c --dataplane memory --control control --state-directory state"
-    files = {name: tmp_path / f"{name}.conf" for name in ("old", "new")}
-    more = {name: f"config_file {file}\nsettle_time 0\n" for name, file in files.items()}
-    for file in files.values():
-        file.write_text(SERVERS)
-    (tmp_path / "main.conf").write_text(f"include {files['old']}\n" + cluster_block(etcd, "old", more["old"]))
-    node = await nodes.start(
-        "upgraded", f"include {files['new']}\n", f"{more['new']}config_file {tmp_path}/t/*\n"
-    )
-    old, new = Client(str(tmp_path / "control")), Client(str(node.directory / "control.sock"))
-
-    @contextlib.contextmanager
-    def old_node():
-        with subprocess.Popen([program, *words.split()], cwd=tmp_path) as process:
-            try:
-                wait(lambda: sorted(new.get("/v1/cluster")["nodes"]), ["old", "upgraded"])
-                yield
-            finally:
-                process.terminate()
-        wait(lambda: sorted(new.get("/v1/cluster")["nodes"]), ["upgraded"])
 
     def steps():
-        with old_node(), pytest.raises(RequestRejected, match="while old runs release 0.10.0"):
-            new.post("/v1/cluster/versions")
-        new.post("/v1/cluster/versions")
-        wait(lambda: (new.get("/v1/cluster")["newest_version"] or {}).get("is_complete"), True)
-        # As after a downgrade, the old release finds all that this one has saved.
-        shutil.copytree(node.directory / "state", tmp_path / "state", dirs_exist_ok=True)
-        (tmp_path / "state/cluster_version.json").unlink()
-        with old_node():
-            wait(
-                lambda: "version_waits" in [each["kind"] for each in old.get("/v1/status")["problems"]], True
-            )
-        assert files["old"].read_text() == SERVERS
+        with contextlib.ExitStack() as stack:
+            for (name, home), command in zip(homes.items(), (program, KeepalivePy.program), strict=True):
+                (home / "teams").mkdir(parents=True)
+                (home / "teams/shop.conf").write_text(SERVERS)
+                block = cluster_block(etcd, name, f"config_file {home}/teams/*.conf\nsettle_time 0\n")
+                (home / "main.conf").write_text(f"include teams/*.conf\n{block}")
+                process = stack.enter_context(subprocess.Popen([command, *words.split()], cwd=home))
+                stack.callback(process.terminate)
+                wait(partial(answers, clients[name]), True)
+            operate(clients["old"], clients["new"], homes["old"] / "teams/shop.conf", 2)
+            operate(clients["new"], clients["old"], homes["new"] / "teams/shop.conf", 3)
 
     await asyncio.to_thread(steps)
 

@@ -98,21 +98,4 @@ def test_the_release_stays_if_this_checkout_would_not_start(tmp_path):
 @pytest.mark.parametrize("release", [release for release in RELEASES if release != LAST_RELEASE])
 def test_an_older_daemon_is_told_to_restart(release, tmp_path):
     with released_daemon(release, tmp_path) as daemon:
-        require_refusal(daemon, "begins at 0.10.0.*systemctl restart keepalive-py")
-
-
-@pytest.mark.parametrize("name", ["lb.conf.j2", "values.yaml", "tokens"])
-@pytest.mark.parametrize("has_state", [False, True])
-def test_a_file_in_utf_16_is_named_before_the_daemon_is_replaced(name, has_state, tmp_path):
-    texts = {
-        "lb.conf.j2": f"{SERVICE}control {{\nlisten 127.0.0.1 {{{{ port }}}}\ntokens {tmp_path}/tokens\n}}\n",
-        "values.yaml": "port: 9650\n",
-        "tokens": f"grafana read-only {'t' * 20}\n",
-    }
-    for each, text in texts.items():
-        (tmp_path / each).write_text(text, "utf-16" if each == name else "utf-8")
-        (tmp_path / each).chmod(0o600)
-    options = [f"--template={tmp_path}/lb.conf.j2", f"--values={tmp_path}/values.yaml"]
-    options += [f"--state-directory={tmp_path}/state"] * has_state
-    with released_daemon(LAST_RELEASE, tmp_path, *options) as daemon:
-        require_refusal(daemon, f"{name}.*is in UTF-16")
+        require_refusal(daemon, "begins at 0.11.0.*systemctl restart keepalive-py")

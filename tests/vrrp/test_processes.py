@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from lab.vrrp_pair import Pair
 from lab.vrrp_scenarios import instance
-from releases import LAST_RELEASE
+from releases import LAST_RELEASE, LAST_VERSION
 from releases.installation import source_of
 
 import keepalive_py
@@ -169,7 +169,7 @@ def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
 def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
     shutil.copytree(source_of(LAST_RELEASE) / "keepalive_py", release / "keepalive_py")
-    (release / "keepalive_py/_version.py").write_text('__version__ = "0.10.0"')  # as an installation does
+    (release / "keepalive_py/_version.py").write_text(f'__version__ = "{LAST_VERSION}"')  # as if installed
     installed.symlink_to(release)
     node = pair.a
     node.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
@@ -179,7 +179,7 @@ def test_an_upgrade_from_the_last_release_keeps_the_master(pair, tmp_path):
     (node.directory / "check").write_text("sleep 0.9")
     node.daemon.start()
     wait(lambda: node.record().routes)
-    assert "Starting Keepalive_py v0.10.0" in node.daemon.lines()
+    assert f"Starting Keepalive_py v{LAST_VERSION}" in node.daemon.lines()
     before = changes(pair), node.record()[2:], node.space.output(["ip", "link"])
     installed.unlink()
     installed.symlink_to(ROOT)
@@ -212,7 +212,7 @@ def test_bfd_sessions_continue_from_and_to_the_last_release(pair, tmp_path):
     release, installed = tmp_path / "release", tmp_path / "installed"
     shutil.copytree(source_of(LAST_RELEASE) / "keepalive_py", release / "keepalive_py")
     # As its installation does. An editable one of this checkout would otherwise supply its own.
-    (release / "keepalive_py/_version.py").write_text('__version__ = "0.10.0"\n')
+    (release / "keepalive_py/_version.py").write_text(f'__version__ = "{LAST_VERSION}"\n')
     installed.symlink_to(ROOT)
     pair.a.daemon.wrapper = ("env", f"PYTHONPATH={installed}")
     start_with_bfd(pair)
@@ -221,7 +221,7 @@ def test_bfd_sessions_continue_from_and_to_the_last_release(pair, tmp_path):
         installed.unlink()
         installed.symlink_to(source)
         upgrade_in_place(pair.a)
-    assert pair.a.daemon.lines().count("Starting Keepalive_py v0.10.0") == 1
+    assert pair.a.daemon.lines().count(f"Starting Keepalive_py v{LAST_VERSION}") == 1
     wait(lambda: len(list(children(pair.a.daemon.pid))) == 2)  # VRRP and BFD
     assert changes(pair) == before
     pair.a.daemon.stop()

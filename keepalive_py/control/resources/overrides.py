@@ -57,13 +57,6 @@ KEEP_OTHERS: Final = Field(
     default=False,
     doc="Without this field, the weight of a token also replaces its earlier weight that has another reason.",
 )
-SUCCESSOR_SECONDS: Final = Field(
-    name="successor_seconds",
-    type="number",
-    default=0.0,
-    least=0,
-    doc="Has no effect: each drain without `force` waits for a VRRP successor.",
-)
 WAIT_SECONDS: Final = Field(
     name="wait_seconds",
     type="number",
@@ -154,8 +147,9 @@ OVERRIDES: Final = (
         scope=Scope.SERVICES,
         body=(
             ACTION, SERVERS, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF,
-            WAIT_SECONDS, SUCCESSOR_SECONDS,
+            WAIT_SECONDS,
         ),
+        ignored=("successor_seconds",),  # the command and the library of 0.11.0 send it
         handler=create,
         errors=(404, 409, 503, 504),
     ),

@@ -136,25 +136,17 @@ class OverrideListing:
         except (KeepaliveError, OSError) as error:
             return [Remaining(None, f"cannot read the counters: {error}")] * len(overrides)
         results = await count_remaining(self._balancer, overrides, counters, self._targets.visible_services)
-        # Ask the other nodes about the first drain of each target. Nodes of earlier releases know only that
-        # drain, and all drains of a target have the same connections.
-        first_drains: dict[Key, Override] = {}
-        for override in self._store.overrides:
-            if override.cluster and override.action is Action.DRAIN:
-                first_drains.setdefault(override.key, override)
         return [
-            self._confirm_in_cluster(override, first_drains.get(override.key, override), result)
+            self._confirm_in_cluster(override, result)
             for override, result in zip(overrides, results, strict=True)
         ]
 
-    def _confirm_in_cluster(
-        self, override: Override, first_drain: Override, local_result: Remaining
-    ) -> Remaining:
+    def _confirm_in_cluster(self, override: Override, local_result: Remaining) -> Remaining:
         """Return the result of this node, unless that is 0 and other nodes have not confirmed the drain."""
         is_shared = override.cluster and override.action is Action.DRAIN
         if local_result.connections != 0 or not is_shared or self._membership is None:
             return local_result
-        blocker = self._membership.drain_blocker(drain_name(first_drain))
+        blocker = self._membership.drain_blocker(drain_name(override))
         return Remaining(None, f"none on this node, {blocker}") if blocker else local_result
 
     async def _count_servers(

@@ -15,6 +15,7 @@ REMOVED = {
     "command reload --keep-rollback",
     "route POST /v1/config/apply keep_holds",
     "route POST /v1/config/apply keep_rollback",
+    "route POST /v1/overrides successor_seconds",
 }
 
 
