@@ -1,4 +1,8 @@
-"""Gives the default state directory to the daemon with the default pid file, of which a host has one."""
+"""Gives the default state directory to the daemon with the default pid file, of which a host has one.
+
+A daemon removes the services that its state directory records and its files lack. So one that is started with
+other files, as for a test while the unit is stopped, must neither read nor change that directory.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +12,11 @@ from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import paths
+from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.daemon.stored_data import state_owner_of
+from keepalive_py.daemon.stored_data import TAKEN_VARIABLE, state_owner_of
+from keepalive_py.sources.rendered import name_of
 from keepalive_py.system.options import STATE_VARIABLE, state_path
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -20,29 +26,52 @@ __all__ = ["load_with_default_state"]
 def load_with_default_state(options: Options) -> LoadedConfig:
     """Return the configuration to start with, and name the default directory if this daemon may have it.
 
-    The name is in the environment, as under a unit, so that an upgrade in place keeps the choice.
+    The name is in the environment, as under a unit, so that an upgrade in place keeps the choice. So is the
+    reason why the daemon may not have it.
     """
     needs_one = not state_path(options) and not options.checks_only
     existing = STATE_DIRECTORY if os.path.isdir(STATE_DIRECTORY) else os.path.dirname(STATE_DIRECTORY)
-    if needs_one and _has_default_pid_file(options, GlobalDefs()) and os.access(existing, os.W_OK):
-        os.environ[STATE_VARIABLE] = STATE_DIRECTORY
+    if not (needs_one and _has_default_pid_file(options, GlobalDefs()) and os.access(existing, os.W_OK)):
+        return load_at_start(options)
+    if reason := _why_taken(options):
         loaded = load_at_start(options)
-        files = loaded.instead_of or loaded
-        # The files can choose another pid file, and a generation of other files is another daemon's.
-        is_ours = _has_default_pid_file(options, files.settings) and files.capture.main == loaded.capture.main
-        if is_ours and not _belongs_to_another():
-            return loaded
-        del os.environ[STATE_VARIABLE]
+        if _has_default_pid_file(options, loaded.settings):
+            os.environ[TAKEN_VARIABLE] = reason
+        return loaded
+    os.environ[STATE_VARIABLE] = STATE_DIRECTORY
+    loaded = load_at_start(options)
+    if _has_default_pid_file(options, (loaded.instead_of or loaded).settings):  # the files can choose another
+        return loaded
+    del os.environ[STATE_VARIABLE]
     return load_at_start(options)
 
 
-def _belongs_to_another() -> bool:
-    """Tell whether a daemon with another pid file has named the directory, as our unit does with any.
+def _why_taken(options: Options) -> str:
+    """Return why the default directory is another daemon's, or "".
 
-    That daemon need not run: at a boot, it may only start after this one.
+    That daemon need not run: at a boot, it may only start after this one. Our unit names the directory with
+    any pid file.
     """
-    pid_file = state_owner_of(StateDirectory(STATE_DIRECTORY, read_only=True))
-    return pid_file not in (None, paths(Options(), GlobalDefs()).pid)
+    directory = StateDirectory(STATE_DIRECTORY, read_only=True)
+    owner = state_owner_of(directory)
+    if owner is not None and owner.pid_file != paths(Options(), GlobalDefs()).pid:
+        return f"it belongs to the daemon with the pid file {owner.pid_file}"
+    generations = Generations(directory)
+    newest = next(filter(None, (generations.texts(each.number) for each in generations.all())), None)
+    if newest is None:
+        return ""
+
+    def resolve_saved(path: str) -> str:
+        """A daemon in the foreground saves the paths as they were typed."""
+        return os.path.realpath(os.path.join(owner.working_directory if owner else "", path))
+
+    main = options.config_file if options.template is None else name_of(options.template, options.values)
+    if os.path.realpath(main) != resolve_saved(newest.main):
+        return f"it has the state of {resolve_saved(newest.main)}"
+    inputs = map(resolve_saved, newest.inputs.texts if newest.inputs else ())
+    if newest.inputs and options.values and os.path.realpath(options.values) not in inputs:
+        return f"it has the state of other values than {options.values}"
+    return ""
 
 
 def _has_default_pid_file(options: Options, settings: GlobalDefs) -> bool:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import shlex
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
@@ -25,20 +26,21 @@ from keepalive_py.daemon.reload import generations
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.problem import Problem
 from keepalive_py.sources.paths import absolute_path
-from keepalive_py.system import disk, log
+from keepalive_py.system import disk, log, upgrade
 from keepalive_py.system.atomic_write import remove_drafts
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, typed
+from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
-__all__ = ["Owner", "StoredData", "owner_of", "state_owner_of"]
+__all__ = ["TAKEN_VARIABLE", "Owner", "StateOwner", "StoredData", "owner_of", "state_owner_of"]
 
 MAX_NAMED: Final = 5  # files in a problem
 OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
 # In the default state directory. It is a file of its own, because another daemon's announcer can be there.
 STATE_OWNER: Final = Format("state_owner.json", 1)
+TAKEN_VARIABLE: Final = "KEEPALIVE_PY_STATE_TAKEN"  # why `default_state` has not given that directory to us
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,9 +58,19 @@ def owner_of(directory: StateDirectory) -> Owner | None:
     )
 
 
-def state_owner_of(directory: StateDirectory) -> str | None:
-    """Return the pid file of the daemon that last kept its state in the default directory."""
-    return directory.load(STATE_OWNER, lambda saved: typed(saved["pid_file"], str))
+@dataclass(frozen=True, slots=True)
+class StateOwner:
+    """The daemon that last kept its state in the default directory."""
+
+    pid_file: str
+    working_directory: str  # at its start; "" if it is unknown
+
+
+def state_owner_of(directory: StateDirectory) -> StateOwner | None:
+    def parse(saved: Json) -> StateOwner:
+        return StateOwner(typed(saved["pid_file"], str), typed(saved.get("working_directory", ""), str))
+
+    return directory.load(STATE_OWNER, parse)
 
 
 class StoredData(Component):
@@ -75,7 +87,7 @@ class StoredData(Component):
         self._retries: asyncio.Task[None] | None = None
         control = absolute_path(paths.control) if paths.control else ""
         self._owner = Owner(control, state.path)
-        self._pid_file = paths.pid
+        self._state_owner = StateOwner(paths.pid, upgrade.DIRECTORY)
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
         self._unreadable: dict[str, list[UnreadableFile]] = {}  # by directory, at its last listing
@@ -95,8 +107,8 @@ class StoredData(Component):
 
     def _save_state_owner(self) -> None:
         directory = StateDirectory(self._state.path)
-        if state_owner_of(directory) != self._pid_file:
-            directory.save(STATE_OWNER, {"pid_file": self._pid_file})
+        if state_owner_of(directory) != self._state_owner:
+            directory.save(STATE_OWNER, asdict(self._state_owner))
 
     def _retry_later(self) -> None:
         if self._state.unsaved and (self._retries is None or self._retries.done()):
@@ -147,6 +159,15 @@ class StoredData(Component):
         return sorted(files)
 
     def problems(self) -> Iterator[Problem]:
+        if not self._state and TAKEN_VARIABLE in os.environ:
+            yield Problem(
+                "state_directory_taken",
+                "the daemon saves nothing, because the default state directory is not its own",
+                where=STATE_DIRECTORY,
+                evidence=os.environ[TAKEN_VARIABLE],
+                remedy="restart it with --state-directory DIR; name the default one if these files replace "
+                "the former ones",
+            )
         if names := sorted(self._state.unsaved.copy()):
             yield Problem(
                 "state_not_saved",

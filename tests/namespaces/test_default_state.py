@@ -6,6 +6,8 @@ import json
 import pytest
 from lab.box import OURS, Box
 
+from keepalive_py.system import upgrade
+
 CONFIG = "/etc/keepalived/keepalived.conf"
 SERVICE = """
 virtual_server 192.0.2.10 80 {
@@ -19,6 +21,10 @@ virtual_server 192.0.2.10 80 {
 DAEMON = f"{OURS} --dataplane memory"
 CTL = OURS.with_name("keepalive-ctl")
 SAVED = "ls /var/lib/keepalive_py/config"
+CONTENT = "find /var/lib/keepalive_py -type f -exec sha256sum {} + | sort"
+IN_FOREGROUND = f"cd {{}}; {DAEMON} -n -f keepalived.conf </dev/null >/dev/null 2>&1 &"
+WITH_VALUES = f"{DAEMON} --template /run/test/lb.conf.j2 --values "
+TAKEN = "state_directory_taken"
 
 
 @pytest.fixture
@@ -77,6 +83,70 @@ def test_an_announcer_in_the_directory_of_another_daemon_does_not_free_it(box):
     stop(box)
     start(box)
     assert json.loads(box.run(f"{CTL} overrides --json"))["overrides"] == []
+
+
+def problems(box):
+    status = json.loads(box.call(f"{CTL} status --json")[1])
+    return {each["kind"]: each for each in status["problems"]}
+
+
+def leave_state(box, command):
+    """Run a daemon that disables a server, and return what it has stored."""
+    box.run(command)
+    box.wait(f"{CTL} disable 192.0.2.11")
+    stop(box)
+    return box.run(CONTENT)
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (DAEMON, f"{DAEMON} -f /run/test/keepalived.conf"),
+        (f"{DAEMON} -f /run/test/including.conf", f"{DAEMON} -f /run/test/keepalived.conf"),
+        (IN_FOREGROUND.format("/etc/keepalived"), IN_FOREGROUND.format("/run/test")),
+        (f"{WITH_VALUES}/run/test/one.yaml", f"{WITH_VALUES}/run/test/two.yaml"),
+    ],
+    ids=["another file", "an included file", "the same relative name", "other values"],
+)
+def test_a_daemon_with_other_files_leaves_the_directory_alone_and_says_so(box, first, second):
+    box.run("mkdir /run/test")
+    box.write("/run/test/keepalived.conf", SERVICE.replace("10 80", "10 81"))
+    box.write("/run/test/including.conf", f"{SERVICE}include /run/test/keepalived.conf\n")
+    box.write("/run/test/lb.conf.j2", SERVICE.replace("10 80", "10 {{ port }}"))
+    box.write("/run/test/one.yaml", "port: 80\n")
+    box.write("/run/test/two.yaml", "port: 81\n")
+    stored = leave_state(box, first)
+
+    box.run(second)
+    box.wait(f"{CTL} servers")
+    assert "--state-directory" in problems(box)[TAKEN]["remedy"]
+    stop(box)
+    assert box.run(CONTENT) == stored
+
+    box.run(first)
+    box.wait(f"{CTL} overrides | grep 192.0.2.11")
+    assert TAKEN not in problems(box)
+
+
+def test_another_name_of_the_same_file_keeps_the_directory(box):
+    leave_state(box, IN_FOREGROUND.format("/etc/keepalived"))
+    box.run("ln -s /etc/keepalived /run/link")
+    start(box, "-f /run/link/keepalived.conf")
+    assert "192.0.2.11" in box.run(f"{CTL} overrides")
+
+
+def test_the_problem_outlasts_an_upgrade_and_its_remedy_cures_it_for_good(box):
+    leave_state(box, DAEMON)
+    box.run(f"mv {CONFIG} /run/renamed.conf")
+    start(box, "-f /run/renamed.conf -g/run/log")
+    box.run(f"kill -{int(upgrade.SIGNAL)} $(cat /run/keepalived.pid)")
+    box.wait("test $(cat /run/log* | grep -c 'Startup complete') = 2")
+    assert CONFIG in problems(box)[TAKEN]["evidence"]
+    for option in ("--state-directory /var/lib/keepalive_py", ""):
+        stop(box)
+        start(box, f"-f /run/renamed.conf {option}")
+        assert "192.0.2.11" in box.run(f"{CTL} overrides")
+        assert TAKEN not in problems(box)
 
 
 def test_a_missing_file_does_not_start_the_generation_of_other_files(box):
