@@ -1,16 +1,21 @@
-"""The notification protocol (sd_notify(3)) and the watchdog (sd_watchdog_enabled(3)) of systemd."""
+"""What the daemon tells systemd (sd_notify(3), sd_watchdog_enabled(3)), and what it asks about its unit."""
 
 from __future__ import annotations
 
 import contextlib
 import os
+import re
 import socket
+import subprocess
 import time
 from collections.abc import Mapping
+from pathlib import Path
 
+from keepalive_py.system.subprocesses import run_blocking
 from keepalive_py.text import as_utf8
 
 UPGRADE_TIMEOUT = 300  # s, for a new program to start in this process
+SYSTEMCTL_TIMEOUT = 5.0  # s
 OWN_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 
 
@@ -78,6 +83,24 @@ class ServiceNotifier:
         target = "\0" + self.address[1:] if self.address.startswith("@") else self.address
         with contextlib.suppress(OSError):
             self.channel.sendto(as_utf8("\n".join(lines)), target)
+
+
+def unit_in(control_groups: str) -> str:
+    """Return the service that the text of /proc/PID/cgroup names, or ""."""
+    named = re.search(r"(?m)^\d+:(?:name=systemd)?:.*/([^/\n]+\.service)$", control_groups)
+    return named[1] if named else ""
+
+
+def is_restarting() -> bool:
+    """Tell whether systemd says that it stops the unit of this process in order to start it again. Blocks."""
+    try:
+        unit = unit_in(Path("/proc/self/cgroup").read_text(errors="replace"))
+        command = ["systemctl", "--no-ask-password", "--no-legend", "--full", "list-jobs"]
+        jobs = run_blocking(command, SYSTEMCTL_TIMEOUT).stdout
+    except (OSError, subprocess.TimeoutExpired):
+        return False
+    # The columns are the job's number, its unit, its type and its state.
+    return any(line.split()[1:3] == [unit, "restart"] for line in jobs.splitlines())
 
 
 def status_line(text: str) -> tuple[str, ...]:

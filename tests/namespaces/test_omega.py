@@ -5,6 +5,7 @@ import contextlib
 import pytest
 from lab.chain import CHECK, VIP, Chain, ask, service
 from lab.daemons import KeepalivePy
+from lab.debian import Machine
 
 from keepalive_py.lab.waiting import eventually
 
@@ -21,6 +22,32 @@ def test_the_default_of_the_packages_runs_omega_and_keeps_the_table(tmp_path, mo
         assert chain.daemon.stop() == 0
         assert (tmp_path / "down").exists() is runs
         assert ask(chain.connect(VIP[4]))
+
+
+def test_systemd_runs_the_scripts_at_a_stop_and_at_a_restart_only_for_a_removed_service(tmp_path):
+    def configure(*ports):
+        scripts = 'quorum_up "/bin/touch /run/up.{0}"\nquorum_down "/bin/touch /run/down.{0}"'
+        services = (service(4, port, "omega", scripts.format(port), method="NAT") for port in ports)
+        node.write("/etc/keepalived/keepalived.conf", "".join(services))
+
+    def down_after(command):
+        node.shell(f"rm -f /run/down.*; systemctl {command} keepalive-py")
+        return sorted(file.name for file in node.path("/run").glob("down.*"))
+
+    with contextlib.closing(Machine("node", tmp_path)) as node:
+        node.write("/etc/default/keepalive-py", f'DAEMON_ARGS="{DEFAULT} --dataplane=nftables"\n')
+        configure(80, 81)
+        node.shell("systemctl start keepalive-py")
+        assert down_after("restart") == []
+        assert down_after("try-restart") == []
+        configure(80)
+        assert down_after("restart") == ["down.81"]
+        assert down_after("stop") == ["down.80"]
+
+        # Without an answer from systemd, a restart is a stop like any other.
+        node.write("/usr/local/sbin/systemctl", "#!/bin/sh\nexit 1\n", 0o755)
+        node.shell("systemctl start keepalive-py")
+        assert down_after("restart") == ["down.80"]
 
 
 def test_a_restart_undoes_what_omega_has_done(tmp_path, monkeypatch):

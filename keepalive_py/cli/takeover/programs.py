@@ -20,6 +20,7 @@ from keepalive_py.dataplane.table_managers import KEEPALIVED, OURS, find_manager
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import identity
 from keepalive_py.system.listeners import CREDENTIALS
+from keepalive_py.system.systemd import unit_in
 from keepalive_py.vrrp.supervisor import MODULE as VRRP_MODULE
 
 __all__ = [
@@ -263,9 +264,7 @@ def unit_of(pid: int) -> str:
     """Return the systemd service of a process, or ""."""
     if not uses_systemd():
         return ""
-    groups = Path(f"/proc/{pid}/cgroup").read_text()
-    named = re.search(r"(?m)^\d+:(?:name=systemd)?:.*/([^/\n]+\.service)$", groups)
-    return named[1] if named else ""
+    return unit_in(Path(f"/proc/{pid}/cgroup").read_text())
 
 
 def own_unit_of(pid: int) -> str:
