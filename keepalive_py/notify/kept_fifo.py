@@ -69,7 +69,8 @@ class KeptFifo:
     """A FIFO that is opened again, and whose script is started again, whenever that is needed.
 
     `open_fifo` raises FifoError. `refusal_reason` returns why a script must not be started again, or "": its
-    file may have changed since the configuration was checked.
+    file may have changed since the configuration was checked. `on_replaced` is called when a repair has
+    replaced a script that has failed or has lost its FIFO.
     """
 
     def __init__(
@@ -78,6 +79,7 @@ class KeptFifo:
         open_fifo: Callable[[], Fifo],
         launch: Launch,
         refusal_reason: Callable[[Script], str],
+        on_replaced: Callable[[], None] = lambda: None,
     ) -> None:
         self.fifo: Fifo | None = None
         self.lost = 0  # lines
@@ -86,6 +88,8 @@ class KeptFifo:
         self._open_fifo = open_fifo
         self._launch = launch
         self._refusal_reason = refusal_reason
+        self._on_replaced = on_replaced
+        self._has_unread_repetition = False  # what `on_replaced` has written may still be in the FIFO
         self._opening: disk.Job[Fifo] | None = None  # an attempt to open it that a stalled disk has delayed
         self._reader: Running | None = None  # the script, while it runs
         self._last_reader: Running | None = None  # the last run, which may have left a child that reads
@@ -183,6 +187,7 @@ class KeptFifo:
         self._condition.clear(kind="fifo_unusable")
         is_drained = not self.fifo.has_unread()
         if is_drained:
+            self._has_unread_repetition = False
             self._condition.clear(kind="fifo_full")
             self._condition.clear(kind="fifo_unread")
         if self._script is not None and self._reader is None:
@@ -212,7 +217,13 @@ class KeptFifo:
                 if is_drained:
                     return
                 self._report_missing_reader(f"{script.program} has ended, and lines stay unread")
+        has_succeeded = self._last_reader is not None and not self._last_reader.failure
         self._start_reader(script, is_vetted=is_vetted)
+        # A script that ends by itself would be kept busy for ever, and one that never reads would get a full
+        # FIFO. A start or reload (`is_vetted`) writes the states anyway.
+        if self._reader is not None and not (is_vetted or has_succeeded or self._has_unread_repetition):
+            self._has_unread_repetition = True
+            self._on_replaced()
 
     def _start_reader(self, script: Script, *, is_vetted: bool) -> None:
         """Start the script, with the path of the FIFO as last argument."""

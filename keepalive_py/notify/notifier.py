@@ -78,6 +78,7 @@ class Notifier(Component):
         # Which of them get the events of the load balancer, and which those of VRRP.
         self._lvs_fifos: list[NotifyFifo] = []
         self._vrrp_fifos: list[NotifyFifo] = []
+        self.on_vrrp_reader_replaced: Callable[[], None] = lambda: None
 
     async def prepare(self, config: Config) -> None:
         """Use the settings of `config`. This comes early, so that they apply to the events of the reload too.
@@ -100,8 +101,15 @@ class Notifier(Component):
                 self.fifos[settings].repair(is_vetted=True)
             else:
                 open_fifo = partial(self._open_fifo, settings)
-                self.fifos[settings] = KeptFifo(settings, open_fifo, self.launch, self.refusal_reason)
+                on_replaced = partial(self._on_reader_replaced, settings)
+                self.fifos[settings] = KeptFifo(
+                    settings, open_fifo, self.launch, self.refusal_reason, on_replaced
+                )
         await self._review_scripts(config)
+
+    def _on_reader_replaced(self, settings: NotifyFifo) -> None:
+        if settings in self._vrrp_fifos:
+            self.on_vrrp_reader_replaced()
 
     async def follow_pools(self, change: PoolChange) -> None:
         """Review the scripts again if real servers that have joined or left change the set of scripts."""

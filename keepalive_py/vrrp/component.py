@@ -114,6 +114,7 @@ class VrrpComponent(Component):
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier)
+        notifier.on_vrrp_reader_replaced = lambda: self._notifications.repeat_states(self._instances)
         self._trackers = AllTrackers(asyncio.get_running_loop(), engine, self._send_values, options.host)
         self._on_role: OnRole = lambda instance, is_master: None
         self._settings = VrrpSettings()
@@ -128,6 +129,7 @@ class VrrpComponent(Component):
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
+        self._continued: set[str] = set()  # instances of a previous process whose state the FIFO has not had
         # Why this Python cannot run an instance, by its name.
         self._unrunnable: dict[str, str] = {}
         self._has_all_services = True  # every virtual server is at an address of VRRP
@@ -189,8 +191,7 @@ class VrrpComponent(Component):
             self._supervisor.send(self._scripts)
             self._supervisor.schedule_heartbeats()  # they stop when `_on_tick` needs none
             self._request_status()
-            if config.global_defs.fifo_write_vrrp_states_on_reload:
-                self._notifications.repeat_states(self._instances)
+            self._notifications.repeat_states(self._instances)
         if not self._settings.is_used:
             # After an upgrade, the VRRP process of the previous version may still hold addresses.
             Supervisor.dismiss_predecessor()
@@ -462,6 +463,7 @@ class VrrpComponent(Component):
             states = {name: router["state"] for name, router in match_saved(saved, routers).items()}
             values = {(kind, name): value for kind, name, value in saved["values"]}
         self._masters = {name for name, state in states.items() if state == "MASTER"}
+        self._continued = set(states)
         for name in states:
             self._on_role(name, name in self._masters)
         self._trackers.configure(config, self._settings, values)
@@ -575,9 +577,14 @@ class VrrpComponent(Component):
         # them from the first status.
         if is_first and self._instances:
             self._node.on_change()
+        # So has the script of the FIFO, which is as new as this program.
+        if continued := {name: each for name, each in self._instances.items() if name in self._continued}:
+            self._continued.clear()
+            self._notifications.repeat_states(continued)
 
     def _on_state(self, change: messages.StateChanged) -> None:
         name = change.instance
+        self._continued.discard(name)
         state = change.state
         known = self._instances.get(name, {"instance": name})
         self._instances[name] = {

@@ -91,12 +91,14 @@ class Notifications:
                 yield Problem("vrrp_notify_failed", what, where, f"{script.program}: {failure}", remedy)
 
     def repeat_states(self, instances: Mapping[str, Mapping[str, Any]]) -> None:
-        """Write the states to the FIFO after a reload.
+        """Write the states to the FIFO, if `fifo_write_vrrp_states_on_reload` asks for that.
 
-        keepalived leaves master instances out. But a reload may have replaced the FIFO's script, and the new
-        one knows no state.
+        keepalived leaves master instances out. But the FIFO's script may have been replaced, and the new one
+        knows no state.
         """
         defs = self.config.global_defs
+        if not defs.fifo_write_vrrp_states_on_reload:
+            return
         has_script = any(fifo and fifo.script for fifo in (defs.notify_fifo, defs.vrrp_notify_fifo))
         repeated = ("MASTER", "BACKUP", "FAULT") if has_script else ("BACKUP", "FAULT")
         for name, group in self.config.vrrp_groups.items():

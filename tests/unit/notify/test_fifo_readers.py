@@ -38,3 +38,21 @@ async def test_a_busy_reader_gets_no_rival_and_a_dead_one_a_successor(tmp_path, 
     assert len(starts) == 2
     assert os.read(kept.fifo.descriptor, 100) == b"FAULT\n"
     kept.close()
+
+
+@pytest.mark.parametrize(("failure", "repetitions"), [("", 0), ("exit status 1", 1)])
+async def test_states_do_not_pile_up_for_a_script_that_never_reads(tmp_path, failure, repetitions):
+    def launch(script, on_exit):
+        starts.append(on_exit)
+        return SimpleNamespace(failure=failure, kill=lambda number: None)
+
+    path, starts = str(tmp_path / "fifo"), []
+    settings = NotifyFifo(path=path, script=Script(("/bin/false",), "reader"))
+    kept = KeptFifo(settings, lambda: Fifo(path, None), launch, lambda _: "", lambda: kept.write("again\n"))
+    kept.write("FAULT\n")
+    for _ in range(3):
+        starts[-1]()
+        kept.repair()
+    assert len(starts) == 4
+    assert os.read(kept.fifo.descriptor, 100) == b"FAULT\n" + b"again\n" * repetitions
+    kept.close()

@@ -170,7 +170,7 @@ class VrrpSettings:
         "fifo_write_vrrp_states_on_reload",
         Flag(),
         default=False,
-        doc="Write all VRRP states to the FIFO after a reload.",
+        doc="Write all VRRP states to the FIFO after a reload, an upgrade, or the failure of its script.",
     )
     default_interface: str = keyword(
         "default_interface",
