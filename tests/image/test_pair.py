@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from isolation import for_download
 from releases import LAST_RELEASE
-from releases.conffiles import RELEASED, digests_below
+from releases.conffiles import MODELS, RELEASED, digests_below
 from releases.installation import require_history
 
 pytestmark = pytest.mark.release
@@ -129,7 +129,8 @@ def test_the_conffiles_are_the_released_ones(revision: str, tmp_path: Path) -> N
         subprocess.run(["dpkg-deb", "--raw-extract", package, tree], check=True)
         for listing in tree.glob("DEBIAN/conffiles"):
             conffiles |= {name: digests_below(tree)[name] for name in listing.read_text().split()}
-    assert conffiles == RELEASED
+    assert conffiles.keys() - RELEASED.keys() == set(() if revision == "HEAD" else MODELS)
+    assert conffiles.items() >= RELEASED.items()
 
 
 def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ import pytest
 from lab.chain import CHECK, POOLS, VIP, Chain, ask, service
 from lab.debian import LONG, ROOT, Machine, own_cgroup
 from lab.systemd import Systemd
-from releases.conffiles import RELEASED
+from releases.conffiles import digests_below
 
 from keepalive_py.lab.waiting import equal, eventually
 
@@ -289,11 +289,12 @@ def test_the_rpm_needs_nothing_that_the_rpm_of_rhel_7_lacks(built):
         }  # fmt: skip
 
 
-def test_the_configuration_files_of_the_rpms_are_the_released_ones(built):
+def test_the_configuration_files_of_the_rpms_are_marked_as_such(built):
     query = ["rpm", "-qp", "--queryformat", "[%{fileflags:fflags}|%{filenames}|%{filedigests}\n]"]
     listed = subprocess.check_output([*query, *built.glob("*.rpm")], text=True)
     rows = (line.split("|") for line in listed.splitlines())
-    assert {name: digest for flags, name, digest in rows if "c" in flags} == RELEASED
+    kept = {name: digest for flags, name, digest in rows if "c" in flags and "n" in flags}  # noreplace
+    assert kept == digests_below(ROOT / "packaging/files")
 
 
 def test_the_contents_are_the_pinned_ones_and_run_on_glibc_2_17(built, newer):

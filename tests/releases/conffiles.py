@@ -1,16 +1,15 @@
-"""The configuration files of the packages (dpkg's conffiles, rpm's %config), as 0.8.0 has released them.
+"""The conffiles of the Debian package, as 0.8.0 has released them, and the files that are none.
 
-Do not change these files, not even a comment. If the operator has edited one too, dpkg asks which version to
-keep, and an upgrade without a terminal fails. Explain an option in the manual, and give a new one its default
-in the code.
+Do not change a conffile, not even a comment. If the operator has edited it too, dpkg asks which version to
+keep, and an upgrade without a terminal fails. The files that operators edit may change: the Debian package
+has them as models, and rpm and the archive keep an edited file without a question.
 """
 
 import hashlib
 from pathlib import Path
 
+MODELS = ("/etc/default/keepalive-py", "/etc/keepalive_py/toa.conf")
 RELEASED = {  # SHA-256
-    "/etc/default/keepalive-py": "71d6bf27fdb1731a8fba08c986ef69d49e5de164e67a6967d5e73f56bb58c17f",
-    "/etc/keepalive_py/toa.conf": "4e9af80218152c818b1b82a5115b3318d5676d1bdf2c79650999dcf5c0ec75eb",
     "/etc/keepalived/keepalived.conf.example": (
         "0b3534bdce8d7a5ed617b1c3ee38fbe11ff25626ccba3e6c6d8265053a070314"
     ),

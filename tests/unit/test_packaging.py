@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
-from releases.conffiles import RELEASED, digests_below
+from releases.conffiles import MODELS, RELEASED, digests_below
 
 ROOT = Path(__file__).parents[2]
 
@@ -69,6 +69,7 @@ def test_each_start_of_the_daemon_goes_through_env():
 
 def test_the_configuration_files_are_the_released_ones():
     """Every package takes its files in /etc from this directory. `releases.conffiles` has the reason."""
-    assert digests_below(ROOT / "packaging/files") == RELEASED
+    digests = digests_below(ROOT / "packaging/files")
+    assert {name: digest for name, digest in digests.items() if name not in MODELS} == RELEASED
     # The package of links has no conffile, because that would outlast its removal.
     assert not (ROOT / "packaging/links/DEBIAN/conffiles").exists()
