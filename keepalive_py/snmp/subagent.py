@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
+import socket as sockets
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
@@ -21,7 +23,7 @@ from keepalive_py.wire.agentx import Error, Header, Oid, Payload, Pdu, Type, Var
 
 DEFAULT_SOCKET: Final = "/var/agentx/master"
 DEFAULT_PORT: Final = 705
-TIMEOUT: Final = 10  # s for an answer of either side
+TIMEOUT: Final = 10  # s for an answer of either side, and for the acknowledgements of TCP
 PING_INTERVAL: Final = 3.0  # s; without pings, a master that is cut off looks like one without requests
 REGISTER_INTERVAL: Final = 5.0  # s after a refusal
 CLOSE_TIMEOUT: Final = 1.0  # s for the last traps
@@ -54,6 +56,9 @@ class Subagent:
     Its `Condition` runs `_serve`, and runs it again with a back-off when the session fails. Traps wait while
     a session is being opened, but are dropped if there is no master agent.
 
+    snmpd reads nothing while it runs a script, and forwards the traps afterwards. So a silent master is a
+    problem in the status, but keeps its session. Only TCP tells that it is cut off.
+
     | state | `_session_id` | `_writer` | a trap is |
     |---|---|---|---|
     | connecting | 0 | None | queued, and sent if this attempt succeeds |
@@ -73,6 +78,7 @@ class Subagent:
         self._refused: dict[Oid, int] = {}  # the error of each subtree that the master has refused
         self._queued_traps: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)  # traps, until the session is open
         self._ended = asyncio.Event()  # the master has ended the session after `close`
+        self._silence = Condition()
         self._condition = Condition()
         remedy = "start snmpd with `master agentx`, or correct `snmp_socket`"
         self._condition.start(
@@ -127,6 +133,7 @@ class Subagent:
             text = "the connection was closed" if isinstance(error, EOFError) else str(error)
             raise KeepaliveError(text or "no answer") from None
         finally:
+            self._silence.clear()
             self._writer = None
             self._session_id = 0
             self._pending_registrations = {}
@@ -139,11 +146,17 @@ class Subagent:
                 reader, writer = await connect_unix(address)
             else:
                 reader, writer = await asyncio.open_connection(*address)
+                connection = writer.get_extra_info("socket")
+                connection.setsockopt(sockets.IPPROTO_TCP, sockets.TCP_USER_TIMEOUT, round(TIMEOUT * 1000))
+                # No ping is sent before the session is open.
+                connection.setsockopt(sockets.SOL_SOCKET, sockets.SO_KEEPALIVE, 1)
+                for option in (sockets.TCP_KEEPIDLE, sockets.TCP_KEEPINTVL):
+                    connection.setsockopt(sockets.IPPROTO_TCP, option, math.ceil(PING_INTERVAL))
         try:
             await self._open(reader, writer)
             asyncio.get_running_loop().call_later(PING_INTERVAL, self._ping, writer)
             while True:
-                header, data = await _receive(reader)
+                header, data = await self._receive(reader)
                 if header.pdu == Pdu.RESPONSE:
                     self._on_response(header, data)
                 elif header.pdu == Pdu.CLOSE:
@@ -157,7 +170,7 @@ class Subagent:
 
     async def _open(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(agentx.encode(Header(Pdu.OPEN), agentx.open_payload(TIMEOUT, "keepalive-py")))
-        header, data = await _receive(reader)
+        header, data = await self._receive(reader)
         uptime, error = Payload(header, data).numbers("IH")  # a format of `struct`
         if header.pdu != Pdu.RESPONSE or error:
             raise WireError(f"the session is refused with error {error}")
@@ -171,6 +184,21 @@ class Subagent:
         while self._queued_traps:
             self._send(Pdu.NOTIFY, self._queued_traps.popleft())
 
+    async def _receive(self, reader: asyncio.StreamReader) -> tuple[Header, bytes]:
+        timer = asyncio.get_running_loop().call_later(TIMEOUT, self._report_silence)
+        try:
+            header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
+            data = await reader.readexactly(header.length)
+        finally:
+            timer.cancel()
+        self._silence.clear()
+        return header, data
+
+    def _report_silence(self) -> None:
+        what = "the SNMP master agent does not answer: traps wait"
+        remedy = "it may be running a slow script; if this lasts, restart snmpd"
+        self._silence.report(Problem("snmp_unavailable", what, self.socket, "", remedy))
+
     async def _answer(self, header: Header, data: bytes) -> bytes:
         with log.guard("SNMP"):
             return await self.requests.answer(header, data)
@@ -180,7 +208,8 @@ class Subagent:
     def _ping(self, writer: asyncio.StreamWriter) -> None:
         """Ping the master for as long as this session lasts."""
         if writer is self._writer:
-            self._send(Pdu.PING, b"")
+            if not writer.transport.get_write_buffer_size():  # leave the room to traps
+                self._send(Pdu.PING, b"")
             asyncio.get_running_loop().call_later(PING_INTERVAL, self._ping, writer)
 
     def _register(self, root: Oid, writer: asyncio.StreamWriter) -> None:
@@ -212,9 +241,3 @@ class Subagent:
         if self._writer is not None and not self._writer.is_closing():
             self._writer.write(agentx.encode(Header(pdu, session=self._session_id, packet=packet), payload))
         return packet
-
-
-async def _receive(reader: asyncio.StreamReader) -> tuple[Header, bytes]:
-    async with asyncio.timeout(TIMEOUT):
-        header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
-        return header, await reader.readexactly(header.length)

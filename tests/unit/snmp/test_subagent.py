@@ -1,10 +1,10 @@
 import asyncio
-import contextlib
 import struct
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from until import until
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.snmp import subagent
@@ -104,6 +104,11 @@ def test_other_sockets_are_refused(text):
         subagent.parse_socket(text)
 
 
+async def receive(reader):
+    header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
+    return header, await reader.readexactly(header.length)
+
+
 @pytest.mark.slow
 async def test_a_refused_subtree_is_a_problem_until_the_master_takes_it(tmp_path, monkeypatch):
     monkeypatch.setattr(subagent, "REGISTER_INTERVAL", 0)
@@ -117,11 +122,11 @@ async def test_a_refused_subtree_is_a_problem_until_the_master_takes_it(tmp_path
         reader, writer = await connections.get()
         seen = []
         for error in (0, Error.DUPLICATE_REGISTRATION, 0):
-            header, _ = await subagent._receive(reader)
+            header, _ = await receive(reader)
             seen.append((header.pdu, [problem.kind for problem in agent.problems()]))
             writer.write(agentx.response(header, error=error))
         writer.write(agentx.encode(Header(Pdu.GET), b""))
-        await subagent._receive(reader)
+        await receive(reader)
 
         assert seen == [(Pdu.OPEN, []), (Pdu.REGISTER, []), (Pdu.REGISTER, ["snmp_refused"])]
         assert list(agent.problems()) == []
@@ -130,22 +135,28 @@ async def test_a_refused_subtree_is_a_problem_until_the_master_takes_it(tmp_path
 
 
 @pytest.mark.slow
-async def test_a_session_lasts_while_pings_are_answered_and_is_then_opened_again(tmp_path, monkeypatch):
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
+@pytest.mark.parametrize("is_open", [False, True])
+async def test_a_busy_master_is_a_problem_and_loses_no_trap(tmp_path, monkeypatch, transport, is_open):
     monkeypatch.setattr(subagent, "PING_INTERVAL", 0.01)
     monkeypatch.setattr(subagent, "TIMEOUT", 1)
-    received = asyncio.Queue()
-
-    async def master(reader, writer):
-        """Answer the opening and three pings, and then nothing."""
-        with contextlib.closing(writer), contextlib.suppress(EOFError, OSError):
-            for _ in range(4):
-                header = agentx.decode_header(await reader.readexactly(agentx.HEADER_SIZE))
-                await reader.readexactly(header.length)
-                received.put_nowait(header.pdu)
-                writer.write(agentx.response(header, ()))
-            await reader.read()
-
-    async with await asyncio.start_unix_server(master, tmp_path / "master"), asyncio.timeout(30):
-        agent = subagent.Subagent(str(tmp_path / "master"), [])
-        assert [await received.get() for _ in range(5)] == [Pdu.OPEN, *[Pdu.PING] * 3, Pdu.OPEN]
+    connections = asyncio.Queue()
+    if transport == "unix":
+        place = str(tmp_path / "master")
+        master = await asyncio.start_unix_server(lambda *ends: connections.put_nowait(ends), place)
+    else:
+        master = await asyncio.start_server(lambda *ends: connections.put_nowait(ends), "127.0.0.1", 0)
+        place = f"tcp:127.0.0.1:{master.sockets[0].getsockname()[1]}"
+    async with master, asyncio.timeout(30):
+        agent = subagent.Subagent(place, [])
+        reader, writer = await connections.get()
+        if is_open:
+            writer.write(agentx.response((await receive(reader))[0], ()))
+        await until(lambda: [problem.kind for problem in agent._silence.problems] == ["snmp_unavailable"])
+        agent.send_trap((1, 2), [])
+        while (header := (await receive(reader))[0]).pdu != Pdu.NOTIFY:
+            writer.write(agentx.response(header, ()))
+        await until(lambda: not agent._silence.problems)
+        assert connections.empty()
+        writer.close()
         await agent.close()
