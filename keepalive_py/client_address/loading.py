@@ -45,7 +45,7 @@ try:
 except ImportError:  # Python was built without it
     lzma = None  # type: ignore[assignment]
 
-__all__ = ["Loader", "read_module_file", "refuse_file_of_another_module"]
+__all__ = ["Loader", "read_module_file"]
 
 MODPROBE_TIMEOUT: Final = 30.0  # seconds for modprobe
 BUILD_TIMEOUT: Final = 600.0  # seconds for dkms, which compiles
@@ -71,7 +71,7 @@ class Loader:
             return self._load_program(module)
         present = kernel.loaded_module(module.name)
         if present is not None and reload:
-            refuse_file_of_another_module(module)  # while the present one still works
+            self.refuse_another_module(module)  # while the present one still works
             self.unload(module)
             present = None
         if present is not None:
@@ -130,6 +130,22 @@ class Loader:
         if error_number:
             self.ours.add(name)
             raise _explain_unload(present, error_number)
+
+    def refuse_another_module(self, module: ToaModule) -> None:
+        """Raise ModuleRefused if the source would load a module of another name. A source that is missing is
+        accepted, because it may not exist yet, as while an image is built."""
+        source = module.module_source
+        name = source.name if source.kind is SourceKind.MODPROBE and source.name else module.name
+        info: ModInfo | None
+        try:
+            if source.kind is SourceKind.FILE:
+                file, info = source.name, read_module_file(module.name, source.name)[1]
+            else:
+                file, info = f"the file that `modprobe {name}` loads", self._module_info(module.name, name)
+        except ModuleRefused:
+            return
+        if info is not None:
+            _require_name(module, file, info)
 
     def _load(self, module: ToaModule) -> None:
         source = module.module_source
@@ -246,19 +262,6 @@ class Loader:
             raise ModuleRefused(module, f"there is no {command[0]} here", f"install {package}") from None
         except (OSError, subprocess.TimeoutExpired) as error:
             raise ModuleRefused(module, f"{command[0]}: {error}") from None
-
-
-def refuse_file_of_another_module(module: ToaModule) -> None:
-    """Raise ModuleRefused if `source file` holds another module. A file that cannot be read is accepted,
-    because it may not exist yet, as while an image is built."""
-    source = module.module_source
-    if source.kind is not SourceKind.FILE:
-        return
-    try:
-        _, info = read_module_file(module.name, source.name)
-    except ModuleRefused:
-        return
-    _require_name(module, source.name, info)
 
 
 def _require_name(module: ToaModule, file: str, info: ModInfo) -> None:

@@ -24,9 +24,9 @@ from keepalive_py.client_address import persistence
 from keepalive_py.client_address.flavours import Wanted, wanted
 from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs
-from keepalive_py.client_address.loading import Loader, refuse_file_of_another_module
+from keepalive_py.client_address.loading import Loader
 from keepalive_py.client_address.state import ModuleState, inspect
-from keepalive_py.client_address.verdict import ModuleOutcome
+from keepalive_py.client_address.verdict import Listener, ModuleOutcome
 from keepalive_py.client_address.verify import verify
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
 from keepalive_py.config.blocks.toa import (
@@ -308,8 +308,9 @@ def persist(args: argparse.Namespace) -> int:
         unload = _same_command("unload", args, args.modules or dropped)
         print_error(f"A loaded module stays until the next boot, or until `{unload}`.")
     elif kernel_modules:
+        loader = Loader(loaded_by_us(args))
         for module in kernel_modules:
-            refuse_file_of_another_module(module)
+            loader.refuse_another_module(module)
         _write(kernel_modules, etc)
         load = _same_command("load", args, args.modules)
         print_error(f"This loads no module before the next boot; `{load}` does.")
@@ -413,7 +414,16 @@ def _status_lines(state: ModuleState) -> Iterator[str]:
 
 
 def _verify_lines(state: ModuleState) -> Iterator[str]:
-    yield f"{state.name} ({state.wanted.flavour.name}): {state.word()}"
+    headline = f"{state.name} ({state.wanted.flavour.name}): {state.word()}"
+    fails_dual_stack = any(
+        result.listener is Listener.DUAL and result.verdict is not ModuleOutcome.WORKS
+        for result in state.results or ()
+    )
+    if state.status is Tristate.YES and fails_dual_stack:
+        yield f"{headline}, but not for dual-stack listeners"
+        yield "  an application that listens only on `::` sees the node: let it listen on 0.0.0.0 for IPv4"
+    else:
+        yield headline
     if not state.wanted.layouts:
         yield "  a handshake cannot test this module (docs/toa.md)"
     if state.read_by:

@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keepalive_py.cli import ctl
-from keepalive_py.client_address import kernel, loading
+from keepalive_py.cli.commands import toa as toa_command
+from keepalive_py.client_address import kernel, loading, persistence
 from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.modinfo import SIGNED, parse
@@ -103,6 +104,11 @@ def test_the_file_of_another_module_is_neither_loaded_nor_persisted(entries, tmp
         return subprocess.CompletedProcess(command, 0, f"insmod {file} \n", "")
 
     loader = loading.Loader(LoadedByUs(StateDirectory(""), "boot"), modprobe)
+    monkeypatch.setattr(toa_command, "Loader", lambda _: loader)
+    for name, expected in (("toa", 1), ("bce_ttm", 0)):
+        config.write_text(f"toa {{\nmodule {name} {{\n}}\n}}\n")
+        assert ctl.main(["toa", *persist, "-f", str(config)]) == expected
+        assert "toa" not in (tmp_path / "etc" / persistence.LOAD).read_text().splitlines()
     from_file = Source(SourceKind.FILE, str(file))
     for source, present in (
         (from_file, None),

@@ -6,6 +6,9 @@ from ipaddress import ip_address
 
 import pytest
 
+from keepalive_py.cli.commands import toa
+from keepalive_py.client_address.flavours import ToaModule, wanted
+from keepalive_py.client_address.state import LoadedModule, ModuleState
 from keepalive_py.client_address.verdict import (
     Listener,
     ModuleOutcome,
@@ -96,3 +99,10 @@ def test_a_dual_stack_listener_is_shown_and_does_not_decide() -> None:
 
     assert overall_status(both, loaded=True) is Tristate.YES
     assert summary(both, loaded=True) is ModuleOutcome.WORKS
+
+
+@pytest.mark.parametrize("dual_stack", [ModuleOutcome.WORKS, ModuleOutcome.BROKEN])
+def test_the_first_line_of_verify_names_a_failure_with_dual_stack_listeners(dual_stack):
+    both = results(ModuleOutcome.WORKS) + results(dual_stack, listener=Listener.DUAL)
+    state = ModuleState(wanted(ToaModule(name="toa")), LoadedModule("toa"), results=tuple(both))
+    assert ("not for dual-stack" in next(toa._verify_lines(state))) == (dual_stack is ModuleOutcome.BROKEN)
