@@ -78,8 +78,11 @@ def open_logs(options: Options, settings: GlobalDefs) -> bool:
     prevent every restart by creating the file.
     """
     ident = log_setup.ident(options, options.namespace or settings.net_namespace, settings.instance)
+    umask = process.umask_of(options, settings)
+    log_setup.OUTPUTS.apply_umask(umask)  # to a file that an earlier call has created
     try:
         log_setup.configure(options, ident)
+        log_setup.OUTPUTS.apply_umask(umask)
     except ForeignFile as error:
         log_setup.configure(dataclasses.replace(options, log_file=None, log_syslog=True), ident)
         text = f"Cannot use log file {error.filename}: {error.strerror}; logging to syslog"

@@ -30,11 +30,12 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from keepalive_py.system import disk, identity
-from keepalive_py.system.atomic_write import open_for_writing
+from keepalive_py.system.atomic_write import PRIVATE_MODE, open_for_writing
 from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.text import as_utf8
 
 MAX_BACKLOG = 8192  # lines
+LOG_MODE = 0o644  # less the umask
 CLOSE_TIMEOUT = 1.0  # seconds for the backlog
 RECONNECT_INTERVAL = 1.0  # seconds
 RETRY_INTERVAL = 2.0  # seconds between attempts to write to a file that has failed
@@ -372,11 +373,16 @@ class Console:
 
 
 class LogFile:
-    """Appends to a file. A reload opens the file again, so that logrotate can move it."""
+    """Appends to a file. A reload opens the file again, so that logrotate can move it.
+
+    The file is first opened before the daemon knows its umask, so a new one is private until `apply_umask`.
+    """
 
     def __init__(self, path: str, form: str) -> None:
         self.path = path
         self.form = form
+        self._mode = PRIVATE_MODE
+        self._is_created = False
         self._writer = FileWriter(path, open_file=self._open)
         with contextlib.suppress(disk.DiskStalled):  # it is opened before the first line is written
             disk.call(path, self._open)
@@ -385,8 +391,19 @@ class LogFile:
         """Raises OSError."""
         disk.call(self.path, self._open)
 
+    def apply_umask(self, umask: int) -> None:
+        """Set the mode of new files, and of the present one if it was created here."""
+        self._mode = LOG_MODE & ~umask
+        with contextlib.suppress(OSError):  # the file then stays private
+            disk.call(self.path, self._change_mode)
+
+    def _change_mode(self) -> None:
+        if self._is_created:
+            os.fchmod(self._writer.descriptor, self._mode)
+
     def _open(self) -> None:
-        fresh = open_for_writing(self.path, os.O_APPEND | os.O_CREAT, 0o644)
+        self._is_created = not os.path.lexists(self.path)
+        fresh = open_for_writing(self.path, os.O_APPEND | os.O_CREAT, self._mode)
         self._close_descriptor()
         self._writer.descriptor = fresh
 

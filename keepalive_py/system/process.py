@@ -69,6 +69,10 @@ def raise_descriptor_limit(warn: Warn, wanted: int | None = None) -> None:
         os.close(fcntl.fcntl(0, fcntl.F_DUPFD_CLOEXEC, min(hard, DESCRIPTOR_TABLE_SIZE) - 1))
 
 
+def umask_of(options: Options, settings: GlobalDefs) -> int:
+    return next(umask for umask in (options.umask, settings.umask, DEFAULT_UMASK) if umask is not None)
+
+
 class OwnProcess:
     """Applies the settings of `global_defs` to this process, at the start and at each reload.
 
@@ -90,9 +94,7 @@ class OwnProcess:
 
     def apply(self, settings: GlobalDefs) -> None:
         """Change what differs from the last call."""
-        self.umask = next(
-            umask for umask in (self._options.umask, settings.umask, DEFAULT_UMASK) if umask is not None
-        )
+        self.umask = umask_of(self._options, settings)
         os.umask(self.umask)
         set_name(settings, self._warn)
         nice = settings.checker_priority

@@ -489,3 +489,27 @@ def test_the_check_before_an_upgrade_agrees_with_the_start(daemon, text, options
         assert subprocess.run(words, capture_output=True, timeout=PATIENCE).returncode in (2, 6)
     else:
         daemon.start(*options)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("option", "keyword", "existing", "mode"),
+    [
+        ("", "", None, 0o600),
+        ("--umask=027", "", None, 0o640),
+        ("", "umask 022", None, 0o644),
+        ("", "", 0o664, 0o664),
+    ],
+)
+def test_a_new_log_file_gets_the_umask_of_the_daemon(daemon, option, keyword, existing, mode):
+    daemon.config.write_text(f"global_defs {{\n{keyword}\n}}\n{daemon.config.read_text()}")
+    if existing:
+        daemon.log.touch()
+        daemon.log.chmod(existing)
+    daemon.start(*option.split())
+    assert daemon.log.stat().st_mode & 0o777 == mode
+    daemon.log.unlink()
+    daemon.send(signal.SIGHUP)
+    daemon.says("Reload complete")
+    assert daemon.log.stat().st_mode & 0o777 == (0o600 if existing else mode)
+    assert daemon.stop() == 0
