@@ -10,7 +10,7 @@ from ipaddress import ip_address
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from keepalive_py.net import Protocol, parse_port
+from keepalive_py.net import Protocol, parse_port, unmapped
 
 NAMES: Final = {int(protocol): protocol.name for protocol in Protocol}
 
@@ -48,7 +48,7 @@ def parse_end(text: str) -> End:
         port = port.removeprefix(":")
     elif text.count(":") == 1:
         address, _, port = text.partition(":")
-    return ip_address(address).packed, parse_port(port) if port else 0
+    return unmapped(ip_address(address)).packed, parse_port(port) if port else 0
 
 
 @lru_cache(maxsize=1 << 14)

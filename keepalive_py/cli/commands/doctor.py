@@ -25,11 +25,16 @@ from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.model import Forwarding
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.net import parse_address
+from keepalive_py.net import Address, parse_address, unmapped
 from keepalive_py.printable import printable
 from keepalive_py.problem import Problem
 
 EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
+
+
+def client_address(text: str) -> Address:
+    """Parse an address, also as a server with one socket for both families logs it."""
+    return unmapped(parse_address(text))
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -48,7 +53,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         "--wait", type=seconds, metavar="SECONDS",
         help=f"wait so long for a client (default {WAIT:g}; with --client {WAIT_FOR_NAMED:g})",
     )  # fmt: skip
-    parser.add_argument("--client", type=parse_address, metavar="ADDRESS", help="watch only this client")
+    parser.add_argument("--client", type=client_address, metavar="ADDRESS", help="watch only this client")
     control_argument(parser)
     namespace_argument(parser)
     json_argument(parser)

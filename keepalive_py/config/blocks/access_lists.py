@@ -11,6 +11,7 @@ A `Kind` parses a line into a value, and writes it back. A `Draft` is the block 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -21,7 +22,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, keyword
 from keepalive_py.config.schema.value_types import Flag, Lines, Report, Word, first_argument, words_of
-from keepalive_py.net import AddressRange, parse_address
+from keepalive_py.net import AddressRange, parse_address, unmapped
 
 ALLOW: Final = "allow_address_group"
 DENY: Final = "deny_address_group"
@@ -34,6 +35,7 @@ EVERYBODY: Final = {
     "0.0.0.0/0": AddressRange(parse_address("0.0.0.0"), parse_address("255.255.255.255")),
     "::/0": AddressRange(parse_address("::"), parse_address("ffff:" * 7 + "ffff")),
 }
+MAPPED_RANGE: Final = re.compile(r"(?i)::ffff:(\d+(?:\.\d+){3}-[\d.]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +62,7 @@ class ClientLine(Kind):
                 raise BadValue("a line has one entry", expected="a line for each address, range or prefix")
             if text.startswith("ipset:"):
                 raise BadValue("the sets of DPVS cannot be used", expected="the addresses of the set", word=0)
-            return EVERYBODY[text] if text in EVERYBODY else read_range(text)
+            return EVERYBODY[text] if text in EVERYBODY else read_clients(text)
         except BadValue as bad:
             # The parser reports the error, and stores `used` as the entry. A text marks the list as broken.
             bad.used = " ".join(line.texts)
@@ -69,6 +71,22 @@ class ClientLine(Kind):
 
     def write(self, value: AddressRange | str) -> str:
         return str(value)
+
+
+def read_clients(text: str) -> AddressRange:
+    """Read an entry. Raises BadValue.
+
+    Servers with one socket for both families log IPv4 clients as `::ffff:10.1.0.2`, which means 10.1.0.2. But
+    `::ffff:0:0/96` and shorter prefixes stay IPv6: lists of bogons have them, and do not mean all of IPv4.
+    """
+    if dotted := MAPPED_RANGE.fullmatch(text):  # its end is decimal, and not hexadecimal as after IPv6
+        return read_range(dotted[1])
+    entry = read_range(text)
+    first, last = unmapped(entry.first), unmapped(entry.last)
+    if first is entry.first or last is entry.last:
+        return entry
+    as_ipv4 = AddressRange(first, last)
+    return entry if as_ipv4 == EVERYBODY["0.0.0.0/0"] else as_ipv4
 
 
 def _build_list(head: str, entries: list[Any], report: Report) -> AccessList:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import codecs
 from collections import deque
 from dataclasses import dataclass
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, Origin, Span
 from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
 from keepalive_py.config.preprocess import preprocess_diagnostics
-from keepalive_py.config.preprocess.encoding import decode
+from keepalive_py.config.preprocess.encoding import decode, ends_in_access_list
 from keepalive_py.config.preprocess.includes import (
     MAX_ALTERNATIVES,
     Include,
@@ -19,6 +20,7 @@ from keepalive_py.config.preprocess.includes import (
     resolve,
 )
 from keepalive_py.config.preprocess.reading_stack import MAX_NESTING, IncludedFiles, OpenFile, ReadingStack
+from keepalive_py.text import decode_text
 
 __all__ = ["ConfigFiles"]
 
@@ -184,8 +186,17 @@ class ConfigFiles:
         self._total += Size.of(content)
         directory = join(self.directory, directory_of(path)) or "."
         origin = Origin(path, included_from)
-        text = decode(content, origin, self._diagnostics)
+        is_list = content.startswith(codecs.BOM_UTF8) and self._is_in_access_list(included_from)
+        text = decode(content, origin, self._diagnostics, is_list=is_list)
         self._stack.append(OpenFile(origin, text, directory, self.include_level.checks))
+
+    def _is_in_access_list(self, include: Span | None) -> bool:
+        """Tell whether an `include` is in an access list. Not every reader of lines has a parser to ask."""
+        if include is None or isinstance(content := self.source.read(include.file), SourceProblem):
+            return False
+        *above, own = decode_text(content).split("\n")[: include.line]
+        is_within = ends_in_access_list([*above, own.partition("include")[0]])
+        return self._is_in_access_list(include.origin.included_from) if is_within is None else is_within
 
     def close(self, file: OpenFile) -> None:
         """Finish a file, and restore the include checks: an `include_check` in a file does not apply to the

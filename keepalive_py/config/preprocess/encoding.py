@@ -1,12 +1,13 @@
 """Decode a configuration file, and report wrong encodings and misleading characters. Pure.
 
-The bytes are read as keepalived reads them, so that a file means the same to both.
+The bytes are read as keepalived reads them, so that a file means the same to both. Only a byte order mark is
+skipped where it spoils nothing that keepalived could run: before a comment, and in access lists.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from itertools import islice
 
 from keepalive_py.config.language.characters import misleading_characters, wide_encoding
@@ -17,21 +18,25 @@ from keepalive_py.config.preprocess.physical_lines import MAX_BROKEN_LINES, MAX_
 from keepalive_py.config.preprocess.reading_stack import split_lines
 from keepalive_py.text import decode_text
 
-__all__ = ["decode"]
+__all__ = ["decode", "ends_in_access_list"]
 
 # Matches a line that has only ASCII without quotes and backslashes, up to its end or a comment. Such a line
 # needs no search for misleading characters.
 ASCII_WORDS = re.compile(r"[ \t\r$-\[\]-~]*(?:[#!]|$)")
+ACCESS_LIST = r"(?:allow|deny)_address_group\s"
+HARMLESS_MARK = re.compile(rf"\ufeff[ \t\r]*(?:[#!\n]|$|{ACCESS_LIST})")
 
 
-def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
+def decode(content: bytes, origin: Origin, diagnostics: Diagnostics, *, is_list: bool = False) -> str:
     """Return the text of a file, and add its problems to `diagnostics`. A file in UTF-16 or UTF-32 is
-    reported, and gives an empty text."""
+    reported, and gives an empty text. `is_list` says that an access list includes the file."""
     if encoding := wide_encoding(content):
         diagnostics.add(preprocess_diagnostics.wide_encoding(Span(origin, 1, 1, 2), encoding))
         return ""
     text = decode_text(content)
-    if text.startswith("\ufeff"):
+    if text.startswith("\ufeff") and (is_list or HARMLESS_MARK.match(text)):
+        text = f" {text[1:]}"  # the blank keeps the columns, by which edits find their place
+    elif text.startswith("\ufeff"):
         diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))
     if "\0" in text:  # a binary file; `PhysicalLines` reports that
         return text
@@ -39,6 +44,13 @@ def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
     if not text.isascii() or ("\r" in text and re.search("\r[^\r\n]", text)):
         diagnostics.extend(islice(_problems(text, origin), MAX_BROKEN_LINES))
     return text
+
+
+def ends_in_access_list(lines: Iterable[str]) -> bool | None:
+    """Tell whether the line after these is in an access list. Return None if they have no brace."""
+    text = "\n".join(uncomment(Text.of_line(line))[0].text for line in lines)
+    *blocks, _ = re.split(r"(?<=[{}])", text)
+    return bool(re.search(rf"{ACCESS_LIST}\s*\S+\s*\{{$", blocks[-1])) if blocks else None
 
 
 def _problems(text: str, origin: Origin) -> Iterator[Diagnostic]:

@@ -6,9 +6,12 @@ import pytest
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli import ctl
+from keepalive_py.cli.commands import doctor
 from keepalive_py.config.build import load
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.dataplane.access.policy import Policies, Policy
+from keepalive_py.library import Editor
+from keepalive_py.sessions.model import parse_end
 from keepalive_py.sources.files import FileSystem
 
 SERVICE = "virtual_server 192.0.2.1 80 {\nlb_algo rr\nlb_kind NAT\nprotocol TCP\n"
@@ -77,7 +80,6 @@ LOSSES = {
     "a directory": ("include .\n}", b""),
     "loop": ("include part\n}", b"include part\n"),
     "UTF-16": ("include part\n}", "10.9.0.0/24\n".encode("utf-16")),
-    "byte order mark": ("include part\n}", "10.9.0.0/24\n".encode("utf-8-sig")),
     "CR": ("include part\n}", b"# offices\r10.9.0.0/24\r"),
     "CR in the block": ("# offices\r10.9.0.0/24\n}", b""),
     "NUL": ("include part\n}", b"10.9.0.1\0\n"),
@@ -102,6 +104,76 @@ def test_a_list_that_was_not_read_whole_closes_its_service(tmp_path, capsys, kin
     )
     assert f"{kind}_address_group a" in policy(tmp_path, text)[0].fault
     assert run(tmp_path, capsys, "check", text)[0] != 0
+
+
+def entries(tmp_path, text):
+    (tmp_path / "file").write_bytes((text + SERVICE % "daddr_group_name a").encode())
+    loaded = load(str(tmp_path / "file"), FileSystem(), ReadOptions(), REGISTRY)
+    assert {each.code for each in loaded.diagnostics} <= {"own-keyword"}
+    return [str(entry) for entry in loaded.config.deny_lists["a"].entries]
+
+
+@pytest.mark.parametrize(
+    ("line", "meaning"),
+    [
+        ("::ffff:10.1.0.2", "10.1.0.2"),
+        ("0:0:0:0:0:FFFF:a01:2", "10.1.0.2"),
+        ("::ffff:10.1.0.0/120", "10.1.0.0-10.1.0.255"),
+        ("::ffff:0:0/97", "0.0.0.0-127.255.255.255"),
+        ("::ffff:10.1.5.2-20", "10.1.5.2-10.1.5.20"),
+        ("::ffff:10.1.0.2-10.1.0.9", "10.1.0.2-10.1.0.9"),
+        ("::ffff:10.1.0.2-::ffff:10.2.0.0", "10.1.0.2-10.2.0.0"),
+    ],
+)
+def test_a_mapped_entry_means_its_ipv4_clients(tmp_path, line, meaning):
+    assert entries(tmp_path, f"deny_address_group a {{\n{line}\n}}\n") == [meaning]
+
+
+@pytest.mark.parametrize("line", ["::ffff:0:0/96", "::/8", "::/0", "::-::ffff:1.0.0.0", "::10.1.0.2"])
+def test_a_bogon_matches_no_ipv4_client_also_when_it_is_written_back(tmp_path, line):
+    (written,) = entries(tmp_path, f"deny_address_group a {{\n{line}\n}}\n")
+    assert written.startswith("::")
+    assert entries(tmp_path, f"deny_address_group a {{\n{written}\n}}\n") == [written]
+
+
+@pytest.mark.parametrize(
+    "part", ["10.9.0.1", "  10.9.0.1", '"10.9.0.1"', "# scanners\r\n10.9.0.1", "\r\n10.9.0.1", "include more"]
+)
+@pytest.mark.parametrize("head", ["deny_address_group a {\n", "deny_address_group a # {}\n{\n"])
+def test_a_list_may_begin_with_a_byte_order_mark(tmp_path, head, part):
+    (tmp_path / "part").write_bytes(f"{part}\r\n".encode("utf-8-sig"))
+    (tmp_path / "more").write_bytes("10.9.0.1".encode("utf-8-sig"))
+    assert entries(tmp_path, f"{head}include part\n}}\n") == ["10.9.0.1"]
+
+
+@pytest.mark.parametrize("start", ["", "# lists\n", "! lists\n", "\r\n"])
+def test_a_byte_order_mark_is_harmless_before_a_comment_or_a_whole_list(tmp_path, start):
+    assert entries(tmp_path, f"\ufeff{start}deny_address_group a {{\n10.9.0.1\n}}\n") == ["10.9.0.1"]
+
+
+def test_a_byte_order_mark_spoils_an_entry_that_keepalived_loses_too(tmp_path):
+    (tmp_path / "part").write_bytes("192.0.2.7 80\n".encode("utf-8-sig"))
+    lists = "deny_address_group a {\n}\nvirtual_server_group g {\ninclude part\n}\n"
+    assert "byte-order-mark" in policy(tmp_path, lists + SERVICE % "")[1]
+
+
+def test_an_edit_finds_a_mapped_entry_behind_a_byte_order_mark(tmp_path):
+    (tmp_path / "part").write_bytes("::ffff:10.9.0.1\r\n10.9.0.2\r\n".encode("utf-8-sig"))
+    text = "deny_address_group a {\ninclude part\n}\n"
+    assert entries(tmp_path, text) == ["10.9.0.1", "10.9.0.2"]
+    with Editor(tmp_path / "file") as editor:
+        assert not editor.add("deny_address_group a", "::ffff:10.9.0.2")
+        assert editor.add("deny_address_group a", "10.9.0.3")
+        assert editor.unset("deny_address_group a", "10.9.0.1")
+    assert sorted(entries(tmp_path, (tmp_path / "file").read_text().partition("virtual_server")[0])) == [
+        "10.9.0.2",
+        "10.9.0.3",
+    ]
+
+
+def test_commands_take_a_mapped_client_for_its_ipv4_address():
+    assert str(doctor.client_address("::ffff:10.1.0.2")) == "10.1.0.2"
+    assert parse_end("[::ffff:10.1.0.2]:4711") == parse_end("10.1.0.2:4711")
 
 
 def test_a_wildcard_without_a_match_never_admits_everybody(tmp_path):
