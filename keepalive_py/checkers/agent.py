@@ -106,6 +106,9 @@ class AgentCheck(NetworkCheckConfig):
         """Return what must stay equal at a reload for the check to keep its state."""
         return (*NetworkCheckConfig.identity(self), self.send, self.required)
 
+    def arguments(self) -> tuple[str, ...]:
+        return tuple(filter(None, self.send.split("\\n")))
+
     def sharing_key(self) -> tuple[object, ...]:
         """Return what must be equal for servers to share one probe. Its verdict depends on the weight."""
         return (self.identity(), self.server_weight)

@@ -6,12 +6,14 @@ import asyncio
 import base64
 import zlib
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.cluster.bundles import is_bundle
 from keepalive_py.cluster.decisions.turns import Version, digest_of
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Write
 from keepalive_py.cluster.keys import Keys, parse_record
+from keepalive_py.config.arguments import without_stored_arguments
 from keepalive_py.config.language.source import MAX_FILE_BYTES
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.system import log
@@ -35,7 +37,8 @@ VALUE: Final = Format(DESCRIPTION, 1)
 
 def parse_version(_name: str, value: Json) -> Version:
     """Parse a description. `Keys` also passes the name of the etcd key, which is not needed."""
-    return parse_record(Version, value)
+    version = parse_record(Version, value)
+    return replace(version, failure=without_stored_arguments(version.failure)) if version.failure else version
 
 
 async def pack(content: bytes) -> str:

@@ -91,6 +91,7 @@ async def try_checks(
         share=False,  # identical checks run separately
     )
     engine.ssl_files = config.ssl
+    engine.hides_arguments = False  # the caller can read the files
     engine.launcher.output = output
     engine.attach(asyncio.get_running_loop())
     workers = Workers(engine, shows_output=True)  # the processes that run PYTHON_CHECK

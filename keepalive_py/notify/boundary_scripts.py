@@ -19,12 +19,12 @@ async def run_boundary_script(
     """Run a script and report its result, which has no other effect. `title` is startup or shutdown."""
     if script is None:
         return
-    log.info(f"Running {title} script {script.command}")
+    log.info(f"Running {title} script {script.program}")
     result: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
     try:
         engine.launcher.launch(script, timeout, result.set_result)
     except (ProbeFailed, LocalProbeError) as error:
-        log.event(f"Call of {title} script {script.command} failed: {error}")
+        log.event(f"Call of {title} script {script.program} failed: {error}")
         failures.note(script, str(error))
         return
     outcome = await result

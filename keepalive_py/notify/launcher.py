@@ -126,6 +126,5 @@ def log_failure(script: Script, outcome: Outcome) -> str:
         how = f"exit status {outcome.status}"
     else:
         return ""
-    command = " ".join((script.link or script.argv[0], *script.argv[1:]))
-    log.frequent_event(f"Script `{command}` failed: {how}")
+    log.frequent_event(f"Script `{script.link or script.argv[0]}` failed: {how}")
     return how

@@ -117,6 +117,12 @@ def uses_its_program(line: str) -> bool:
     return "eepalive" in line and bool(re.search(pattern, line))
 
 
+def changes_table(line: str) -> bool:
+    """Return whether the line runs `ipvsadm` to add, edit or delete a service or a server."""
+    change = r"-[AEDCRaed]|--(?:add|edit|delete)-|--(?:clear|restore)"
+    return "ipvsadm" in line and bool(re.search(rf"{COMMAND}ipvsadm(?:-restore|\s+(?:{change}))", line))
+
+
 def is_privileged(line: str) -> bool:
     """Return whether the line needs more than the capabilities of our unit.
 

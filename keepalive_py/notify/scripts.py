@@ -159,7 +159,7 @@ class NotifyScripts:
         try:
             self._latest = self.running[number] = self.launch(script, on_end)
         except LaunchFailed as failure:
-            log.event(f"Call of script {script.command} failed: {failure}")
+            log.event(f"Call of script {script.program} failed: {failure}")
             self.failures.note(script, str(failure))
 
     def _on_exit(self, number: int) -> None:

@@ -32,6 +32,7 @@ from typing import Any, Final
 import structlog
 
 from keepalive_py.checkers.called.common import Function, RunsAs
+from keepalive_py.config.arguments import MIN_HIDDEN
 from keepalive_py.probing.tls import client_context
 from keepalive_py.python_checks.calling import describe, secrets_of
 from keepalive_py.python_checks.concurrent_runs import MAX_THREADS, ConcurrentRuns
@@ -135,6 +136,11 @@ class Worker:
 
     def begin(self, request: Request) -> None:
         self._secrets.update(secrets_of(request.run.options))
+        self._secrets.update(
+            option.value
+            for option in request.run.options
+            if isinstance(option.value, str) and len(option.value) >= MIN_HIDDEN
+        )
         self.runs.begin(request)
         if self._heartbeat is None:
             self._stay_awake()

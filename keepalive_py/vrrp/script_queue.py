@@ -151,7 +151,7 @@ class ScriptQueue:
             running = self.latest = self.launch(script, on_exit)
         except LaunchFailed as failure:
             self.is_running = False
-            log.event(f"Call of script {script.command} failed: {failure}")
+            log.event(f"Call of script {script.program} failed: {failure}")
             self._note_result(script, str(failure))
         else:
             if self.is_running:  # `launch` may have called `on_exit` already

@@ -86,6 +86,15 @@ def test_a_thousand_checks_abort_no_connection(site, servers, node):
     assert set(servers.counters("Aborted_c%").values()) == {"0"}
 
 
+def test_no_message_has_a_piece_of_a_wrong_query(servers, node):
+    check = mysql("query \"SELECT 1 FORM t WHERE k = 'Xyzzy'\"")
+    node.run(SECURE + service(1, {f"127.0.0.1 {PRIMARY}": check}, "delay_loop 0.1"))
+    node.wait_for("127.0.0.1", "failed", "error 1064")
+    explanation = node.ctl("why", "127.0.0.1")
+    assert "near '********" in explanation
+    assert "Xyzzy" not in explanation + node.tail()
+
+
 def test_login_query_and_tls(site, servers):
     file = site.write("password", f"{PASSWORD}\n", 0o600)
     cipher = "query \"SELECT variable_value > '' FROM information_schema.session_status"

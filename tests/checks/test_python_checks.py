@@ -343,7 +343,7 @@ def test_no_output_shows_a_secret_option(site, node, file):
     secret = site.write("secret", "Xyzzy\\in a file\n", 0o600)
     options = ("option role primary", 'secret_option key "Xyzzy one"', f"option_file token {secret}")
     node.run(pool(call(f"{file}:tells", *options), call(f"{file}:raises", *options)))
-    node.wait_for("127.0.0.1", "failed", "{'role': 'primary', 'key': '********', 'token': '********'}")
+    node.wait_for("127.0.0.1", "failed", "{'role': '********', 'key': '********', 'token': '********'}")
     node.wait_for("127.0.0.2", "failed", "ValueError: ********")
     assert "ValueError: ********" in node.ctl("why", "127.0.0.2")
     secret.write_text("Xyzzy again")

@@ -16,6 +16,7 @@ from typing import ClassVar
 
 from keepalive_py.checkers.operations import Call, Checker, Probe, StartTls
 from keepalive_py.checkers.tls_keywords import TlsCheckConfig
+from keepalive_py.config.arguments import hide_statement
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import Draft, OnMissingValue, keyword, keywords_of
 from keepalive_py.config.schema.value_types import Account, Seconds, Text
@@ -179,6 +180,12 @@ class DatabaseCheck(LoginCheck):
 
     def all_options(self) -> tuple[Option, ...]:
         return (*LoginCheck.all_options(self), Option("connect_timeout", str(self.connect_timeout)))
+
+    def arguments(self) -> tuple[str, ...]:
+        return (self.query,) if self.query else ()
+
+    def hide_arguments(self, detail: str) -> str:
+        return hide_statement(detail, self.query)
 
 
 def called_check(config: CalledCheck) -> Probe:

@@ -99,7 +99,7 @@ class PythonCheck(CalledCheck):
                 remedy = "use secret_option or option_file to hide it"
                 draft.warn(
                     "visible-secret",
-                    f"dumps and the API show the option `{option.name}`",
+                    f"`config diff` and `checks try` show the option `{option.name}`",
                     remedy,
                     loses=False,
                 )
@@ -107,6 +107,9 @@ class PythonCheck(CalledCheck):
     def label(self) -> str:
         """Return the name of this check in log lines."""
         return self.call
+
+    def arguments(self) -> tuple[str, ...]:
+        return tuple(str(option.value) for option in self.options)
 
     def function(self) -> Function:
         return Function(self.call)

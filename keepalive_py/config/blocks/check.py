@@ -25,6 +25,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
+from keepalive_py.config.arguments import MIN_HIDDEN
 from keepalive_py.config.keywords import guards
 from keepalive_py.config.keywords.forwarding import Tunnel
 from keepalive_py.config.language.diagnostics import Span
@@ -48,6 +49,7 @@ from keepalive_py.config.schema.value_types import (
     Seconds,
     Switch,
 )
+from keepalive_py.config.secret import hide_in_reply
 from keepalive_py.net import Address, Endpoint, family_of
 
 if TYPE_CHECKING:
@@ -180,6 +182,14 @@ class CheckConfig:
         """Return the name of this check in log lines, after its real server: the program of MISC_CHECK, the
         instance of BFD_CHECK, the file of FILE_CHECK. Empty for all others."""
         return ""
+
+    def arguments(self) -> tuple[str, ...]:
+        """Return the values that a server or a function may repeat, and that no message may quote."""
+        return ()
+
+    def hide_arguments(self, detail: str) -> str:
+        """Return the detail of a verdict without the `arguments`."""
+        return hide_in_reply(detail, [text for text in self.arguments() if len(text) >= MIN_HIDDEN])
 
     def expand(self) -> tuple[CheckConfig, ...]:
         """Return the checks of this block: itself, or with SMTP_CHECK one for each `host`."""

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from functools import partial
 from itertools import takewhile
 
+from keepalive_py.config.arguments import KEYWORDS
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Severity
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.quoting import unknown_escapes
@@ -81,7 +82,7 @@ def _is_loss(line: LogicalLine, keyword: Keyword, kind: Kind, extra_words: list[
 
 
 def _quote_extra_words(words: list[str], keyword: Keyword, draft: Draft) -> str:
-    if keyword.secret or has_secrets(draft.block):
+    if keyword.secret or keyword.name in KEYWORDS or has_secrets(draft.block):
         return "further words"
     return f"`{words[0]}` and the rest" if len(words) > 1 else f"`{words[0]}`"
 
@@ -95,10 +96,8 @@ def _advice_for_extra_words(kind: Kind, unit: str) -> str:
 
 
 def is_foreign_comment(word: str) -> bool:
-    """Return whether a word begins a comment of another language.
-
-    A lone byte order mark counts too: it is what remains of a file's first line if that line is a comment."""
-    return word.startswith(("//", "/*", ";")) or word == "\ufeff"
+    """Return whether a word begins a comment of another language."""
+    return word.startswith(("//", "/*", ";"))
 
 
 def is_text(kind: Kind) -> bool:

@@ -20,8 +20,10 @@ These fields of a `Diagnostic` decide its consequences:
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Sequence
 
+from keepalive_py.config.arguments import has_arguments
 from keepalive_py.config.language.diagnostics import (
     MAX_OF_A_KIND,
     Diagnostic,
@@ -61,6 +63,9 @@ def may_hold_secret(line: LogicalLine, suggestion: Suggestion, draft: Draft) -> 
     # A definition, also one whose `=` was forgotten: `$PW secret`.
     may_define_password = "$" in line.keyword and ("=" in line.raw or len(line.raw.split()) > 1)
     if may_define_password or has_secret(line.raw):
+        return True
+    # A quoted command or a URL may also have lost its keyword.
+    if has_arguments(suggestion.replacement or line.keyword, line.raw) or re.search(r"[\s?]", line.keyword):
         return True
     if suggestion.replacement is None:
         # The word resembles no keyword, so it may be part of a value.

@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
+from keepalive_py.config.arguments import program_name
 from keepalive_py.config.blocks.vrrp.used_interfaces import used_interfaces
 from keepalive_py.config.model import Config, RealServer
 from keepalive_py.config.reasons import Reason, ReasonKind, located
@@ -44,7 +45,8 @@ def host_lacks(running: LoadedConfig, files: LoadedConfig) -> Iterator[Reason]:
             loses_check if reference.kind in ("script", "account") else _is_needed(reference, old, new)
         )
         user = f" ({reference.user})" if reference.user else ""
-        text = located(reference.where, f"the {reference.kind} {reference.name}{user} {reference.lack}")
+        name = program_name(reference.name) if reference.kind == "script" else reference.name
+        text = located(reference.where, f"the {reference.kind} {name}{user} {reference.lack}")
         yield Reason(ReasonKind.UNFIT if is_needed else ReasonKind.LOSS, text)
 
 

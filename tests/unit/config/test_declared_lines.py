@@ -6,6 +6,8 @@ import pytest
 from strategies import loaded
 
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.config.arguments import COMMAND_KEYWORDS
+from keepalive_py.config.blocks.vrrp.tracking import CommandLine
 from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Origin
 from keepalive_py.config.language.lexer import PhysicalLine, Text, logical_line
@@ -14,7 +16,6 @@ from keepalive_py.config.language.suggestions import OBSOLETE, SYNONYMS
 from keepalive_py.config.schema.declarations import BadValue
 from keepalive_py.config.schema.value_types import Block, Lines, ScriptLine
 from keepalive_py.config.tools.render import SourceLines, as_json, render_text
-from keepalive_py.control.readers import without_arguments
 
 LANGUAGE = language(REGISTRY)
 SAMPLES = (
@@ -196,9 +197,6 @@ def test_an_invalid_word_leaves_the_initial_value_and_the_earlier_hops():
     assert [str(hop.gateway) for hop in config.static_routes[0].next_hops] == ["192.0.2.1"]
 
 
-def test_readers_of_the_api_get_no_command():
-    names = {name for _, name, kind in readers() if isinstance(kind, ScriptLine)}
-    assert len(names) > 15
-    assert [
-        name for name in names if "key" in without_arguments(f"~ block: {name} '/bin/x key' -> none")
-    ] == []
+def test_each_keyword_with_a_command_is_known_to_have_arguments():
+    names = {name for _, name, kind in readers() if isinstance(kind, ScriptLine | CommandLine)}
+    assert names == set(COMMAND_KEYWORDS)

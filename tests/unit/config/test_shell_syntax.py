@@ -55,7 +55,7 @@ def test_a_list_is_split_and_nothing_else(command, expected):
 def test_other_syntax_gets_a_warning_whose_form_works(command):
     _, (warning,) = read(f'quorum_up "{command}"')
     assert warning.code == "shell-syntax"
-    vs, warnings = read(warning.notes[0].removeprefix("write: "))
+    vs, warnings = read(warning.notes[0].removeprefix("write: ").replace("COMMAND", command))
     assert (subprocess.check_output(vs.quorum_up.argv), warnings) == (b"ok\n", [])
 
 

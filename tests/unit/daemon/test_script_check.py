@@ -77,7 +77,7 @@ def test_a_check_whose_script_is_missing_is_taken_out_and_the_others_stay() -> N
     assert (vs.quorum_up, first.notify_down) == (None, None)
     assert list(checker.remarks) == [
         "Script /nonexistent/x cannot be accessed - No such file or directory",
-        "Disabling misc script '/nonexistent/x' 'check' since not found/accessible",
+        "Disabling misc script '/nonexistent/x' since not found/accessible",
         "about the user",
     ]
 
@@ -109,7 +109,7 @@ def test_an_insecure_script_runs_only_without_script_security(script: Path) -> N
     (vs,) = strict.run(config_of(config(str(script)))).virtual_servers
     assert vs.quorum_up is None
     assert [check.KIND for check in vs.real_servers[0].checks] == ["TCP_CHECK"]
-    assert f"Disabling misc script '{script}' 'check' due to insecure" in strict.remarks
+    assert f"Disabling misc script '{script}' due to insecure" in strict.remarks
     assert not any(VIOLATION in remark for remark in strict.remarks)
 
 
@@ -123,8 +123,8 @@ def test_nobody_to_run_it_as(script: Path) -> None:
     checker = ScriptChecker(ScriptPolicy(None, enforce=True))
     (vs,) = checker.run(config_of(config(str(script)))).virtual_servers
     assert vs.quorum_up is None
-    assert f"Failed to set default user for quorum script {script} up - ignoring" in checker.remarks
-    assert f"Unable to set default user for misc script '{script}' 'check' - removing" in checker.remarks
+    assert f"Failed to set default user for quorum script {script} - ignoring" in checker.remarks
+    assert f"Unable to set default user for misc script '{script}' - removing" in checker.remarks
 
 
 def test_each_load_examines_the_scripts_of_a_cached_service(script: Path, tmp_path: Path) -> None:

@@ -230,7 +230,8 @@ def test_a_file_among_the_arguments_is_evaluated_like_the_script(  # type: ignor
     make, form: tuple[str, ...], directory: Path
 ) -> None:
     path = make(directory)
-    unsafe = f"Unsafe permissions found for '{path}', an argument of script '{form[0]}'"
+    number = next(index for index, word in enumerate(form) if "{path}" in word)
+    unsafe = f"Unsafe permissions found for the file in argument {number} of script '{form[0]}'"
     refused = vet(command(form, path), ScriptPolicy(ROOT, enforce=True))
     assert (refused.status, refused.script, refused.log_lines) == (
         ScriptStatus.REFUSED,
