@@ -224,6 +224,11 @@ class CheckerState:
     def has_run(self) -> bool:
         return self.state in (_UP, _DOWN)
 
+    @property
+    def is_probed(self) -> bool:
+        """Whether its results come from runs, and not from events, which may never come."""
+        return self.config.KIND not in ("FILE_CHECK", "BFD_CHECK")
+
     def begin_with(self, verdict: Passed | Failed) -> None:
         """Start with a known result, without an event."""
         self.last = verdict

@@ -13,6 +13,7 @@ Besides its checks, a real server has this state:
 - `kept_despite_failure`: its checks fail, but it stays in the pool.
 - `ramp_since`: the beginning of its slow start.
 - `finishing_since`: since when a failed member of a dynamic pool waits at weight 0 for its connections.
+- `returns_from`, and `awaited` at a check: it gets no clients before the next result of that check.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from keepalive_py.health.events import Event, QuorumGained
 from keepalive_py.health.lifecycle import initial_notices
 from keepalive_py.health.membership import reapply_guards
 from keepalive_py.health.messages.names import vs_name
+from keepalive_py.health.override import Action
 from keepalive_py.health.quorum import has_gained, still_has
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
@@ -67,6 +69,8 @@ def _encode_server(server: ServerState, offset: float, due: Due) -> Json:
         saved["ramp_since"] = round(server.ramp_since + offset, 3)
     if server.finishing_since is not None:
         saved["finishing_since"] = round(server.finishing_since + offset, 3)
+    if server.awaited and server.returns_from is not None:
+        saved["returns_from"] = server.returns_from.name
     # Only a member of a dynamic pool has a `source`.
     if server.last_down_at is not None and server.rs.source:
         saved["last_down_at"] = round(server.last_down_at + offset, 3)
@@ -81,6 +85,8 @@ def _encode_check(checker: CheckerState, offset: float, due: Due) -> Json:
     next_run = due(checker)
     if next_run is not None:
         saved["due"] = round(next_run + offset, 3)
+    if checker.server is not None and checker in checker.server.awaited:
+        saved["awaited"] = True
     if checker.failures:
         saved["failures"] = checker.failures
     if checker.successes:
@@ -161,6 +167,7 @@ class _SavedCheck:
     percent: int | None
     last: Verdict | None
     due: float | None
+    is_awaited: bool
 
     @property
     def is_down(self) -> bool:
@@ -179,6 +186,7 @@ class _SavedServer:
     checks: tuple[_SavedCheck, ...]
     finishing_since: float | None
     last_down_at: float | None
+    returns_from: Action | None
 
     @property
     def was_out(self) -> bool:
@@ -289,6 +297,13 @@ class SavedState:
             # The new check may be the edited form of the failing one, so it starts down, as in a reload.
             elif lost_failing_check:
                 checker.replace_failing()
+        if not self.has_booted and any(check.is_awaited for check in saved.checks):
+            server.returns_from = saved.returns_from
+            server.set_awaited(
+                checker
+                for checker, saved_check in pairs
+                if checker.is_probed and (saved_check is None or saved_check.is_awaited)
+            )
         server.put(server.checkers)  # recomputes its weight and its number of failed checks
         server.since = min(now, saved.since)
         server.kept_despite_failure = saved.kept_despite_failure and not server.alive
@@ -320,6 +335,9 @@ class SavedState:
         checker.requested_weight = saved.requested_weight if checker.up else None
         checker.percent = saved.percent
         checker.last = saved.last
+        if saved.last is not None and checker.config.arguments():  # releases up to 0.11.0 have saved them
+            detail = checker.config.hide_arguments(saved.last.detail)
+            checker.last = dataclasses.replace(saved.last, detail=detail)
 
 
 def _read_service(saved: Json, offset: float) -> _SavedService:
@@ -335,6 +353,7 @@ def _read_server(saved: Json, offset: float) -> _SavedServer:
     ramp_since = saved.get("ramp_since")
     finishing_since = saved.get("finishing_since")
     last_down_at = saved.get("last_down_at")
+    returns_from = saved.get("returns_from")
     return _SavedServer(
         name=_text(saved["name"]),
         since=_number(saved["since"]) - offset,
@@ -346,6 +365,7 @@ def _read_server(saved: Json, offset: float) -> _SavedServer:
         checks=tuple(_read_check(check, offset) for check in saved["checks"]),
         finishing_since=None if finishing_since is None else _number(finishing_since) - offset,
         last_down_at=None if last_down_at is None else _number(last_down_at) - offset,
+        returns_from=None if returns_from is None else Action[returns_from],
     )
 
 
@@ -363,6 +383,7 @@ def _read_check(saved: Json, offset: float) -> _SavedCheck:
         None if percent is None else _count(percent),
         None if last is None else _read_verdict(last),
         None if due is None else _number(due) - offset,
+        _flag(saved.get("awaited", False)),
     )
 
 

@@ -225,9 +225,18 @@ class ServerState:
         self.count(1)
 
     def put(self, checkers: Iterable[CheckerState]) -> None:
-        """Replace the checks. `ServiceState.put` must follow: it sums up the weights."""
+        """Replace the checks. `ServiceState.put` must follow: it sums up the weights.
+
+        A server that is waiting also awaits its new checks, which may be the awaited ones after an edit.
+        """
+        former = self.checkers
         self.checkers = tuple(checkers)
-        self.awaited = tuple(checker for checker in self.awaited if checker in self.checkers)
+        if self.awaited:
+            self.awaited = tuple(
+                checker
+                for checker in self.checkers
+                if checker in self.awaited or (checker not in former and checker.is_probed)
+            )
         for checker in self.checkers:
             checker.server = self
         self.failed = sum(not checker.up for checker in self.checkers) + self.rs.unproven

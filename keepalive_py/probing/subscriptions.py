@@ -129,6 +129,8 @@ class Probes:
         """Return the seconds until the first run of a new check."""
         config = checker.config
         due = self.remembered.pop(checker, None)
+        if checker in server.awaited:  # the server gets no clients until then
+            return 0.0
         if due is not None:
             return (due - self.engine.clock()) % config.delay_loop
         sharing_key = self.registry[config.KIND].sharing_key  # checks with equal keys share one probe

@@ -4,6 +4,8 @@ import pytest
 
 from keepalive_py.health.decision import tier_of
 from keepalive_py.health.verdict import Failed, Passed, Reason
+from keepalive_py.probing.subscriptions import Probes
+from keepalive_py.system.options import Options
 
 A, B, C = (f"10.0.0.{number}:80" for number in (1, 2, 3))
 TCP = "TCP_CHECK {;retry 0;}"
@@ -16,9 +18,9 @@ def config(*numbers, check=TCP):
     return f"virtual_server 192.0.2.1 80 {{;{settings};{servers}}};".replace(";", "\n")
 
 
-async def start(mock_daemon, monkeypatch, text):
+async def start(mock_daemon, monkeypatch, text, **arguments):
     """Start a daemon whose checks of new servers end only by `answer`."""
-    lb = await mock_daemon(text)
+    lb = await mock_daemon(text, **arguments)
     await lb.advance(601)
     monkeypatch.setattr(lb.balancer.probes, "check_now", lambda server: None)
     return lb
@@ -83,6 +85,55 @@ async def test_a_server_that_returns_stays_as_it_was_until_its_check(
     lb = await start(mock_daemon, monkeypatch, config(1, 2))
     await getattr(lb, action)(B)
     await lb.enable(B)
+    assert list((await lb.table()).values()) == [{A: 1, **waiting}]
+    await answer(lb, B, Passed())
+    assert list((await lb.table()).values()) == [{A: 1, B: 1}]
+
+
+EDITED = "TCP_CHECK {;retry 0;connect_timeout 4;}"
+
+
+@pytest.mark.parametrize("check", [EDITED, PAGES, f"{TCP};{PAGES}"])
+@pytest.mark.parametrize(("verdict", "then"), [(Passed(), {A, B}), (Failed(Reason.TIMEOUT, ""), {A})])
+async def test_it_goes_on_waiting_when_a_reload_edits_its_checks(
+    mock_daemon, monkeypatch, check, verdict, then
+):
+    lb = await start(mock_daemon, monkeypatch, config(1))
+    assert await lb.reload(config(1, 2))
+    monkeypatch.setattr(lb.balancer.probes, "_first_delay", lambda *_: 600)
+    assert await lb.reload(config(1, 2, check=check))
+    assert await serving(lb) == {A}
+    await answer(lb, B, verdict)
+    assert await serving(lb) == then
+
+
+async def test_the_edited_check_of_a_waiting_server_runs_at_once(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1))
+    assert await lb.reload(config(1, 2))
+    assert await lb.reload(config(1, 2, check=EDITED))
+    await lb.advance(0.5)
+    assert await serving(lb) == {A, B}
+
+
+async def test_the_wait_ends_with_the_last_check(mock_daemon, monkeypatch):
+    lb = await start(mock_daemon, monkeypatch, config(1))
+    assert await lb.reload(config(1, 2))
+    assert await lb.reload(config(1, 2, check=""))
+    assert await serving(lb) == {A, B}
+
+
+@pytest.mark.parametrize(("is_drained", "waiting"), [(False, {}), (True, {B: 0})])
+async def test_the_next_process_goes_on_waiting(mock_daemon, monkeypatch, tmp_path, is_drained, waiting):
+    options = Options(state_directory=str(tmp_path / "state"))
+    lb = await start(mock_daemon, monkeypatch, config(1, 2) if is_drained else config(1), options=options)
+    if is_drained:
+        await lb.drain(B)
+        await lb.undrain(B)
+    else:
+        assert await lb.reload(config(1, 2))
+    await lb.stop()
+    monkeypatch.setattr(Probes, "_first_delay", lambda *_: 600)
+    await lb.start()
     assert list((await lb.table()).values()) == [{A: 1, **waiting}]
     await answer(lb, B, Passed())
     assert list((await lb.table()).values()) == [{A: 1, B: 1}]
