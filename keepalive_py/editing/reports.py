@@ -19,6 +19,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.tools import diff
 from keepalive_py.config.tools.lint import lint, notes
 from keepalive_py.editing.nodes import OTHER_NODES, Reading, describe_nodes, merged
+from keepalive_py.notify.script_text import all_scripts, changes_table, find_locations
 
 __all__ = ["Change", "changes_between", "errors_of", "notes_of", "warnings_of"]
 
@@ -119,7 +120,21 @@ def notes_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
 
 
 def _notes(reading: Reading) -> list[Diagnostic]:
-    return _placed(notes(reading.written.config), reading) if reading.written.config else []
+    config = reading.written.config
+    return _placed([*notes(config), *_scripts_with_ipvsadm(config)], reading) if config else []
+
+
+def _scripts_with_ipvsadm(config: Config) -> Iterator[Diagnostic]:
+    """Yield a note for each program that changes the table. That may be meant for other services."""
+    scripts = list(all_scripts(config))
+    by_program = {script.argv[0]: script for script in reversed(scripts)}
+    for program, lines in find_locations(scripts, changes_table).items():
+        script = by_program[program]
+        summary = f"{script.program} changes the table with ipvsadm, at {lines}"
+        remedy = "a reload undoes changes of the configured services: write the setting in the configuration"
+        yield Diagnostic(
+            Severity.NOTE, "script-runs-ipvsadm", summary, script.where, notes=(remedy,), is_secret=True
+        )
 
 
 def _warnings(reading: Reading) -> list[Diagnostic]:

@@ -64,7 +64,12 @@ PLAIN_FLAGS: Final = {
     "flag-3": SchedulerFlag.SCHED3,
 }
 FLAG_KEYWORDS: Final = (
-    flag("ops", SchedulerFlag.ONE_PACKET, "One-packet scheduling, UDP only."),
+    flag(
+        "ops",
+        SchedulerFlag.ONE_PACKET,
+        "One-packet scheduling, UDP only. It suits one-way traffic, DR and TUN: with NAT on IPVS, clients "
+        "get no replies.",
+    ),
     flag("flag-1", SchedulerFlag.SCHED1, "First scheduler flag."),
     flag("flag-2", SchedulerFlag.SCHED2, "Second scheduler flag."),
     flag("flag-3", SchedulerFlag.SCHED3, "Third scheduler flag."),
