@@ -16,7 +16,7 @@ import structlog
 from keepalive_py.cli.commands import Command, examples
 from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.cluster.etcd import EtcdClient
-from keepalive_py.cluster.gateway import Gateway
+from keepalive_py.cluster.gateway import COMMON_NAME, EtcdError, Gateway, explain
 from keepalive_py.cluster.membership import PREFIX
 from keepalive_py.cluster.registrant import Registrant
 from keepalive_py.cluster.registrations import SERVERS, parse_server
@@ -127,6 +127,11 @@ async def register(block: Cluster, name: str, weight: int, seconds: int, *, remo
         print(f"registered as {name.removeprefix(SERVERS)}", flush=True)
         print("not verified: clients come only if a node has this pool, and its checks pass", file=sys.stderr)
         await registrant.run(stopped, lambda text: print(f"keepalive-ctl: {text}", file=sys.stderr))
+    except EtcdError as error:
+        if COMMON_NAME not in str(error):
+            raise
+        cause, _ = explain(COMMON_NAME)
+        raise KeepaliveError(f"{cause}: sign one whose subject has no CN; --user names the server") from None
     finally:
         await gateway.close()
 
