@@ -6,6 +6,8 @@
   vars:
     config_file: /etc/keepalived/keepalived.conf
     trial_seconds: 10
+    hold: ""  # -e hold=WORD,WORD brings back what these holds have undone; each node has its own word
+    confirm: "{{ '--confirm ' ~ hold | quote if hold else '' }}"
     connect_timeout: 2
     web_servers: [10.0.0.11, 10.0.0.12]
   tasks:
@@ -14,7 +16,7 @@
         src: keepalived.conf.j2
         dest: "{{ config_file }}"
         mode: "0600"
-        validate: keepalive-ctl config validate %s --as {{ config_file | quote }}
+        validate: keepalive-ctl config validate %s --as {{ config_file | quote }} {{ confirm }}
       register: installed
     - name: Ask whether the files run, which they do not after a failed trial
       ansible.builtin.command: keepalive-ctl config status
@@ -22,7 +24,7 @@
       changed_when: false
       failed_when: false
     - name: Reload, and go back if clients suffer
-      ansible.builtin.command: keepalive-ctl reload --trial {{ trial_seconds }}
+      ansible.builtin.command: keepalive-ctl reload --trial {{ trial_seconds }} {{ confirm }}
       register: reload
       changed_when: true
       when: installed is changed or running.rc != 0

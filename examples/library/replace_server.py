@@ -1,4 +1,4 @@
-"""Replace a real server without losing a request: replace_server.py FILE OLD NEW [--confirm]"""
+"""Replace a real server without losing a request: replace_server.py FILE OLD NEW [--confirm HOLD]"""
 
 import asyncio
 import sys
@@ -6,17 +6,15 @@ import sys
 from keepalive_py.library import Control, Editor, KeepaliveError
 
 
-async def replace(file: str, old: str, new: str, *, confirm: bool) -> None:
+async def replace(file: str, old: str, new: str, confirm: str) -> None:
     daemon = Control()
-    holds = await daemon.holds()
-    if holds and not confirm:
-        raise KeepaliveError(f"{holds[0].why}; --confirm would apply what is left of that edit too")
+    for hold in await daemon.holds():
+        if not hold.word or hold.word not in confirm.split(","):
+            advice = f"; --confirm {hold.word} would apply what is left of that edit too" if hold.word else ""
+            raise KeepaliveError(hold.why + advice)
 
     with Editor(file) as editor:
         editor.add_server(new, like=old, settings={"alpha": True})  # no clients until its checks pass
-    if confirm:  # it accepts only the reasons that a preview or a refusal has shown for these files
-        for reason in (await daemon.get("/v1/config/preview"))["reasons"]:
-            print(f"accepting: {reason}")
     await daemon.reload(confirm=confirm)
     await daemon.wait_healthy(new, timeout=120)
     if any(server.state in ("drained", "disabled") for server in await daemon.servers(server=new)):
@@ -31,11 +29,14 @@ async def replace(file: str, old: str, new: str, *, confirm: bool) -> None:
 
 
 if __name__ == "__main__":
+    match sys.argv[1:]:
+        case [file, old, new]:
+            confirm = ""
+        case [file, old, new, "--confirm", confirm]:
+            pass
+        case _:
+            sys.exit(__doc__)
     try:
-        file, old, new = (word for word in sys.argv[1:] if word != "--confirm")
-    except ValueError:
-        sys.exit(__doc__)
-    try:
-        asyncio.run(replace(file, old, new, confirm="--confirm" in sys.argv))
+        asyncio.run(replace(file, old, new, confirm))
     except (KeepaliveError, TimeoutError) as error:
         sys.exit("\n".join([str(error), *getattr(error, "__notes__", ())]))

@@ -3,18 +3,22 @@
 A start skips a lesser mistake and runs the rest, as keepalived does. It does not run damaged files. The same
 typo can be either: `wieght 3` is damage in place of a running `weight 3`, and is not as a further line.
 
+A warning about one of keepalived's lines is no damage: `-t` passes, and both programs read the line alike.
+
 `harmful_losses` judges the diagnostics, each by its `Grade`. `closed_services` and `lost_lists` judge the
 access lists, which can also get lost without a diagnostic.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cache, cached_property, partial
 from typing import Final
 
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessKeywords, AccessList
 from keepalive_py.config.blocks.virtual_server import ServiceHead
+from keepalive_py.config.differences import Edit
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade, Span
 from keepalive_py.config.language.spelling import LOOSE, nearest
 from keepalive_py.config.model import Config, VirtualServer
@@ -22,7 +26,16 @@ from keepalive_py.config.outline import Form, Key, Line, Outline
 from keepalive_py.config.schema.declarations import UNSET, keywords_of
 from keepalive_py.config.tools.diff import service_title
 
-__all__ = ["KEPT", "Edit", "closed_services", "harmful_losses", "is_about_access", "lost_lists"]
+__all__ = [
+    "KEPT",
+    "FileEdit",
+    "closed_services",
+    "harmful_losses",
+    "is_about_access",
+    "is_guarded",
+    "lost_lists",
+    "looks_like_include",
+]
 
 # The end of the name of an allow list that release 0.10.0 has kept for a service whose files had lost it.
 KEPT: Final = " (kept)"
@@ -30,24 +43,15 @@ ATTACHMENTS: Final = [keyword for keyword in keywords_of(AccessKeywords) if keyw
 ACCESS_KEYWORDS: Final = {ALLOW, DENY, *(name for each in ATTACHMENTS for name in (each.name, *each.aliases))}
 
 
-class Edit:
-    """The running configuration and the files. Their outlines are read only when a mistake needs them."""
+class FileEdit(Edit):
+    """The edit from the running configuration to the files."""
 
     def __init__(
         self, running: Config, files: Config, read_old: Callable[[], Outline], read_new: Callable[[], Outline]
     ) -> None:
+        super().__init__(read_old, read_new)
         self.running = running
         self.files = files
-        self._read_old = read_old
-        self._read_new = read_new
-
-    @cached_property
-    def old(self) -> Outline:
-        return self._read_old()
-
-    @cached_property
-    def new(self) -> Outline:
-        return self._read_new()
 
     @cached_property
     def gone(self) -> list[Line]:
@@ -73,8 +77,38 @@ class Edit:
         for block in self.old.top:
             for line in block.children if block.name == "virtual_server" else ():
                 for name in line.words[1:] if line.keyword in ATTACHMENTS else ():
-                    files.setdefault((block.text, name), []).extend(_files_leading_to(line.span))
+                    files.setdefault((block.text, name), []).extend(line.files())
         return files
+
+    @cached_property
+    def loses_list(self) -> bool:
+        """Whether a service that stays, perhaps at another address, lacks a line that attached a list."""
+        if not (self.running.allow_lists or self.running.deny_lists):
+            return False
+        staying = {self.former[line.key] for line in self.new if line.is_valid}
+        attached = (line.key for line in self.old if line.keyword in ATTACHMENTS)
+        return any(key[:1] in staying and key not in staying for key in attached)
+
+    def lines_of(self, loss: Diagnostic, outline: Outline | None = None) -> list[Line]:
+        position = loss.rendered_at or loss.subject
+        return (outline or self.new).at(position) if position else []
+
+    def without_moved(self, losses: list[Diagnostic], ended: list[Diagnostic]) -> list[Diagnostic]:
+        """Leave out the new losses that have only `ended` in a block's former name or address."""
+        places = Counter((old.code, line.key) for old in ended for line in self.lines_of(old, self.old)[:1])
+        summaries = {old.summary for old in ended}
+
+        def is_old(loss: Diagnostic) -> bool:
+            for line in self.lines_of(loss)[:1]:
+                former = self.former[line.key]
+                is_moved = former != line.key or self.with_former_names(loss.summary) in summaries
+                texts = (old.text for old in self.old.by_key.get(former, ()))
+                if is_moved and places[loss.code, former] and (line.form is Form.BLOCK or line.text in texts):
+                    places[loss.code, former] -= 1
+                    return True
+            return False
+
+        return [loss for loss in losses if not (places and is_old(loss))]
 
     def gone_beside(self, line: Line) -> list[Line]:
         """Return the old lines of the same block that are absent now."""
@@ -89,10 +123,19 @@ class Edit:
 # Mistakes
 
 
-def harmful_losses(edit: Edit, losses: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
+def harmful_losses(edit: FileEdit, losses: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
     """Yield those of the new losses that are damage."""
     for loss in losses:
-        if loss.grade is Grade.DAMAGE:
+        if loss.code == "extra-brace":
+            if _displaced_lines(edit, loss):
+                yield loss
+        elif loss.code == "carriage-return":  # keepalived takes it too, unless such a file is one long line
+            if any(
+                old.key not in edit.new and loss.subject and old.span.file == loss.subject.file
+                for old in edit.old
+            ):
+                yield loss
+        elif loss.grade is Grade.DAMAGE:
             yield loss
         elif loss.grade is Grade.CLASH:
             names = {f"name {vs.name}" for vs in edit.running.virtual_servers}
@@ -108,9 +151,57 @@ def is_about_access(loss: Diagnostic) -> bool:
     return loss.grade is Grade.MISREAD and not ACCESS_KEYWORDS.isdisjoint((loss.keyword, loss.replacement))
 
 
-def _changes_what_ran(edit: Edit, loss: Diagnostic) -> bool:
-    position = loss.rendered_at or loss.subject
-    lines = edit.new.at(position) if position else []
+def is_guarded(edit: FileEdit, loss: Diagnostic) -> bool:
+    """Tell whether damage concerns an access list, a service's name or the local addresses."""
+    if loss.code == "extra-brace":
+        return any(line.name in ACCESS_KEYWORDS for line in _displaced_lines(edit, loss))
+    return loss.code in ("two-names", "local-address-of-server") or is_about_access(loss)
+
+
+def _displaced_lines(edit: FileEdit, brace: Diagnostic) -> list[Line]:
+    """Return what a `}` too many takes out of its block: the lines that ran, and those of access lists.
+
+    The parser notices it only at the `}` that was meant to end the outermost block.
+    """
+    at = brace.rendered_at or brace.subject
+    stretch: list[Line] = []  # from the last known block of the top level up to that `}`
+    for line in edit.new.top:
+        if at and line.span.file == at.file and line.span.line <= at.line:
+            stretch = [line] if line.keyword is not None and line.form is Form.BLOCK else [*stretch, line]
+    if stretch[1:] and stretch[0].name in (ALLOW, DENY):
+        return stretch[:1]
+    staying = set(edit.former.values())
+    lost = [old for old in edit.old if old.is_valid and old.key not in staying]
+    block = edit.former[stretch[0].key] if stretch else ()
+
+    def has_run_deeper(line: Line) -> bool:
+        deeper = (old for old in lost if len(old.key) > len(line.key) and old.words[0] == line.words[0])
+        return any(
+            old.words == line.words or (old.form is Form.SETTING and old.key[:1] == block) for old in deeper
+        )
+
+    lines = (line for top in stretch for line in top.walk() if edit.former[line.key] not in edit.old)
+    return [
+        line for line in lines if has_run_deeper(line) or (not line.keyword and line.name in ACCESS_KEYWORDS)
+    ]
+
+
+def _is_ours(edit: FileEdit, line: Line) -> bool:
+    """Tell whether a line is none of keepalived's, or has swallowed an access list."""
+    if line.parent is not None and _is_ours(edit, line.parent):
+        return True
+    if (line.keyword is not None and line.keyword.since == "ours") or any(
+        line in side for side in edit.new.files[1:]
+    ):
+        return True
+    return (looks_like_include(line) or not ACCESS_KEYWORDS.isdisjoint(line.words)) and edit.loses_list
+
+
+def _changes_what_ran(edit: FileEdit, loss: Diagnostic) -> bool:
+    lines = edit.lines_of(loss)
+    is_warning = not loss.exit_class and loss.code != "template"
+    if is_warning and not any(_is_ours(edit, line) for line in lines):
+        return False
     if not lines:  # as in a definition, or in a template's values: it can stand for any line
         return bool(edit.gone)
     if loss.grade is Grade.UNFIT:
@@ -120,7 +211,7 @@ def _changes_what_ran(edit: Edit, loss: Diagnostic) -> bool:
     return any(_is_misread_harmfully(edit, line, loss) for line in lines)
 
 
-def _is_misread_harmfully(edit: Edit, line: Line, loss: Diagnostic) -> bool:
+def _is_misread_harmfully(edit: FileEdit, line: Line, loss: Diagnostic) -> bool:
     if line.key[:1] not in edit.old and line.parent is not None:
         return is_about_access(loss)  # nothing of it ran, but a new service must not begin without its list
     if _is_lost_include(edit, line):
@@ -148,7 +239,7 @@ def _has_swallowed(line: Line, old: Line) -> bool:
     return is_unexpanded or lacks_line_break or lacks_keyword
 
 
-def _has_run(edit: Edit, line: Line) -> bool:
+def _has_run(edit: FileEdit, line: Line) -> bool:
     """Tell whether a block or entry that is left out has run. Of several with one key, it may be new."""
     old, new = edit.old.by_key.get(line.key, []), edit.new.by_key[line.key]
     return len(old) >= len(new) or (bool(old) and _content(old[0]) == _content(line) != _content(new[0]))
@@ -158,23 +249,19 @@ def _content(block: Line) -> list[tuple[Key, str]]:
     return [(line.key, line.text) for line in block.walk()]
 
 
-def _is_lost_include(edit: Edit, line: Line) -> bool:
+def looks_like_include(line: Line) -> bool:
+    return any(word.startswith("include") or nearest(word.lower(), ["include"]) for word in line.words)
+
+
+def _is_lost_include(edit: FileEdit, line: Line) -> bool:
     """Tell whether the line looks like an `include`, and a file that its file has included is not read."""
-    if not any(word.startswith("include") or nearest(word.lower(), ["include"]) for word in line.words):
+    if not looks_like_include(line):
         return False
     read = {each.span.file for each in edit.new}
-    unread = (old.span for old in edit.gone if old.span.file not in read)
-    return any(line.span.file in _files_leading_to(span.origin.included_from) for span in unread)
+    return any(line.span.file in old.files() for old in edit.gone if old.span.file not in read)
 
 
-def _files_leading_to(span: Span | None) -> Iterator[str]:
-    """Yield the file of a position, and the files that include it."""
-    while span is not None:
-        yield span.file
-        span = span.origin.included_from
-
-
-def _replaces_own(edit: Edit, line: Line) -> bool:
+def _replaces_own(edit: FileEdit, line: Line) -> bool:
     """Tell whether the line is new, and one of its kind has gone from its block."""
     if any(old.text == line.text for old in edit.old.by_key.get(line.key, ())):
         return False
@@ -182,14 +269,14 @@ def _replaces_own(edit: Edit, line: Line) -> bool:
     return any(line.form is Form.ENTRY or old.name == line.name for old in siblings)
 
 
-def _names_renamed_block(edit: Edit, line: Line) -> bool:
+def _names_renamed_block(edit: FileEdit, line: Line) -> bool:
     """Tell whether the line ran, and the block that it names has another name now, and was not removed."""
     added = {block.name for block in edit.new.top if block.key not in edit.old}
     renamed = (old for old in edit.gone if old.parent is None and old.name in added)
     return line.key in edit.old and any(old.text in line.words for old in renamed)
 
 
-def _is_misspelt_block(edit: Edit, line: Line) -> bool:
+def _is_misspelt_block(edit: FileEdit, line: Line) -> bool:
     """Tell whether an unknown block has the head of one that has gone, or is that block, misplaced."""
     head = "".join(line.words[1:])
     for old in edit.gone_beside(line):
@@ -200,7 +287,7 @@ def _is_misspelt_block(edit: Edit, line: Line) -> bool:
     return any(old.words == line.words and _is_near(old, line) for old in edit.gone)
 
 
-def _shifts_running_lines(edit: Edit, line: Line) -> bool:
+def _shifts_running_lines(edit: FileEdit, line: Line) -> bool:
     """The `}` of an unknown block ends the block around it, so later lines are read one level too high."""
     while line.parent is not None:
         siblings = line.parent.children
@@ -210,7 +297,7 @@ def _shifts_running_lines(edit: Edit, line: Line) -> bool:
     return False
 
 
-def _meant_by(edit: Edit, line: Line, loss: Diagnostic) -> list[Line]:
+def _meant_by(edit: FileEdit, line: Line, loss: Diagnostic) -> list[Line]:
     """Return the old settings that a line with an unknown keyword may stand for."""
     word = line.words[0]
     beside = edit.gone_beside(line)
@@ -237,7 +324,7 @@ def _is_missed(old: Line) -> bool:
     return old.keyword is None or old.keyword.inherit or old.value != old.keyword.default
 
 
-def _gets_another_value(edit: Edit, line: Line) -> bool:
+def _gets_another_value(edit: FileEdit, line: Line) -> bool:
     """Tell whether a setting with a faulty value would differ from the running one."""
     assert line.keyword is not None
     before = [old for old in edit.old.by_key.get(line.key, ()) if old.value is not UNSET]
@@ -251,7 +338,7 @@ def _gets_another_value(edit: Edit, line: Line) -> bool:
 # Access lists
 
 
-def closed_services(edit: Edit) -> Iterator[tuple[Span | None, str]]:
+def closed_services(edit: FileEdit) -> Iterator[tuple[Span | None, str]]:
     """Yield the services that stay, and whose access list would be empty, undefined or broken."""
     old_faults, new_faults = _ListFaults(edit.running), _ListFaults(edit.files)
     for before, blocks in edit.staying_services:
@@ -260,7 +347,7 @@ def closed_services(edit: Edit) -> Iterator[tuple[Span | None, str]]:
             yield vs.allow_list_where or vs.where, f"{service_title(vs)} would admit nobody: {fault}"
 
 
-def lost_lists(edit: Edit, vanished: Callable[[Iterable[str]], str]) -> Iterator[str]:
+def lost_lists(edit: FileEdit, vanished: Callable[[Iterable[str]], str]) -> Iterator[str]:
     """Describe the services that stay, and would lose an access list with its file.
 
     `vanished` describes the first of some files that is missing or blank by accident, or returns "".

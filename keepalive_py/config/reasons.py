@@ -56,10 +56,11 @@ HOLD_KINDS: Final = (ReasonKind.HOLD, ReasonKind.HOLD_UNTIL_TRIAL)
 
 
 class Reason(NamedTuple):
-    """One reason against a reload."""
+    """One reason against a reload. Only a hold has a `word`, by which a confirmation must name it."""
 
     kind: ReasonKind
     text: str
+    word: str = ""
 
 
 def located(where: Span | None, text: str) -> str:

@@ -494,3 +494,20 @@ async def test_a_trial_needs_the_answer_of_each_new_endpoint(nodes, etcd, capsys
     assert node.membership.block.endpoints == tuple(etcd.urls)
     assert await try_endpoint(etcd.urls[0].replace("127.0.0.1", "localhost")) == 0
     assert len(node.membership.block.endpoints) == 2
+
+
+async def test_put_brings_back_a_rollback_only_where_it_names_the_hold(cluster, capsys):
+    first, second, _ = cluster
+    assert await put(first, SERVERS, "--at-once") == 0
+    good = [node.daemon.runtime.history.current.number for node in (first, second)]
+    assert await put(first, HEAVIER, "--at-once") == 0
+    words = []
+    for node, number in zip((first, second), good, strict=True):
+        assert await node.ctl("config", "rollback", str(number)) == 0
+        words += [hold.word for hold in node.daemon.runtime.life_cycle.holds]
+    capsys.readouterr()
+
+    assert await put(first, HEAVIER + "# again\n") == 1
+    assert words[0] in capsys.readouterr().err
+    assert await put(first, HEAVIER + "# again\n", "--confirm", ",".join(words)) == 0
+    assert await first.table() == await second.table() != {A: 1, B: 1}

@@ -4,9 +4,11 @@
     PYTHONPATH=tests python -m lab.deployments 10 --release 7f074a8
 
 A history writes files, runs `-t`, sends SIGHUP, runs the unit's ExecReload, restarts, boots, upgrades, and
-boots a clone with the node's state. Its edits are ordinary ones, a generator's files, typos, blank and
-deleted files, a retired node's file, and scripts and interfaces that come late. The daemon has the package's
-options. After each start, its IPVS table and addresses must be those of a keepalived that starts on a new
+boots a clone with the node's state. Its edits are ordinary ones, a generator's files, typos, lines that
+pass `-t` with a warning, blank and deleted files, a retired node's file, and scripts and interfaces that come
+late. The daemon has the package's options.
+
+After each start, its IPVS table and addresses must be those of a keepalived that starts on a new
 host with the same files. Late things have arrived by then, as keepalived needs them.
 
 With an odd seed, the daemon has the name keepalived. Then the same holds after each SIGHUP, unless a file is
@@ -51,6 +53,24 @@ SETTLE_TIME = 40  # seconds in which both programs have to agree
 PACKAGE_OPTIONS = ("--dont-release-ipvs",)
 RETIRED = "global_defs {\n router_id spare\n}\n"
 UNDONE = " persistence_timeout 77\n"
+# Lines that pass `-t` with a warning, as public files have them. Those of a service replace a running line.
+SCRIPTS = "global_defs {\n enable_script_security\n script_user root\n}\n"
+INSTANCE_WARNINGS = (
+    'notify_master "/bin/true master >>/var/log/role.log 2>&1"',
+    'notify_backup "/bin/true backup | /bin/true"',
+    "priority 120 higher",
+    "priority 120 nopreempt",
+    "garp_master_delay 500 ms",
+    "notify_stop /bin/true#old",
+)
+SERVICE_WARNINGS = (
+    (r"weight \d", "weight 10 11"),
+    (r"weight \d", "weight 12 inhibit_on_failure"),
+    (r"lb_algo \w+", "lb_algo lc lb_kind DR"),
+    ("protocol TCP", "protocol TCP\n persistence_timeout 5 minutes"),
+    ("protocol TCP", "protocol TCP\n virtualhost shop example"),
+    ("protocol TCP", "protocol TCP\n virtualhost shop!example"),
+)
 COMMANDS = ctl.argument_parser("reload")
 
 
@@ -90,7 +110,9 @@ class Host:
 
 
 class History:
-    def __init__(self, seed, directory, program=None):
+    def __init__(self, seed, directory, program=None, has_holds=True):
+        self.has_holds = has_holds
+        self.cut = set()  # the files that are cut
         self.chance = random.Random(seed)
         self.directory = directory
         self.program = program  # of a release
@@ -105,15 +127,15 @@ class History:
         self.daemon = self._create_daemon()
         self.files = {MAIN: self._main(), **{name: self._service(name) for name in PORTS}}
         self.accepted = {}  # the files that the daemon runs
-        self.cut = set()  # the files that are cut
         self.has_rolled_back = False
 
     def run(self):
         self.host.write(self.files)
         self._start(is_boot=True, compares=False)
         edits = [self.edit_service, self.edit_service, self.edit_instance, self.misspell, self.blank]
-        edits += [self.delete, self.name_late_script, self.name_late_link, self.cut_file, self.roll_back]
-        edits += [self.generate, self.generate, self.retire]
+        edits += [self.delete, self.name_late_script, self.name_late_link]
+        edits += [self.generate, self.generate, self.retire, *[self.warn] * 6]
+        edits += [self.cut_file, self.roll_back] if self.has_holds else []
         deliveries = [self.test, self.signal, self.signal, self.reload, self.reload]
         for _ in range(2):
             for _ in range(self.chance.randint(1, 3)):
@@ -164,6 +186,8 @@ class History:
 
     def _main(self, line="", link="eth0"):
         address = f"192.0.2.{self.chance.randint(10, 60)}"
+        if self.cut:  # without the accepted address, even cut files would run
+            address = next(iter(re.findall(r"(\S+)/32", self.accepted.get(MAIN, ""))), address)
         return (
             f"vrrp_instance pair {{\n interface {link}\n version 3\n virtual_router_id 7\n advert_int 0.1\n"
             f" {line}\n virtual_ipaddress {{\n  {address}/32\n }}\n}}\ninclude conf.d/*.conf\n"
@@ -192,6 +216,13 @@ class History:
         twice = 2 * "real_server 10.2.0.20 8080 {\n  weight 1\n }\n "
         habits = self.chance.sample([twice, "protocol TCP\n", "nat_mask 255.255.255.0\n"], 2)
         self._write(name, self._service(name, " ".join(habits)))
+
+    def warn(self):
+        name = self.chance.choice([MAIN, *PORTS])
+        if name == MAIN:
+            self._write(name, SCRIPTS + self._main(self.chance.choice(INSTANCE_WARNINGS)))
+        else:
+            self._write(name, re.sub(*self.chance.choice(SERVICE_WARNINGS), self._service(name), count=1))
 
     def retire(self):
         self._write(MAIN, RETIRED)
@@ -225,6 +256,7 @@ class History:
             name = self.chance.choice(list(PORTS))
             self._write(name, self._service(name).removesuffix(" }\n}\n"))
             self.cut.add(name)
+            self._write(MAIN, self._main())
 
     def roll_back(self):
         """Undo one setting that no other edit writes. Rewriting or deleting its file takes it away."""
@@ -305,7 +337,7 @@ class History:
         if not self.is_running:
             return
         end = self._ask_daemon(lambda: self.daemon.send(upgrade.SIGNAL), "Startup complete|Upgrade refused")
-        assert end, "the upgrade has ended the daemon"
+        assert end, f"the upgrade has ended the daemon\n{self.daemon.tail()}"
         if end == "Startup complete" and self._config()["origin"] == "files":
             self._accept()
 
@@ -391,9 +423,9 @@ class History:
             other.namespace.close()
 
 
-def play(seed, directory, program):
+def play(seed, directory, program, has_holds=True):
     """Return the counts of a history, and what went wrong."""
-    history = History(seed, directory / str(seed), program)
+    history = History(seed, directory / str(seed), program, has_holds)
     try:
         history.run()
     except (AssertionError, LabError) as error:
@@ -411,6 +443,7 @@ def arguments():
     parser.add_argument("count", type=int, help="number of histories")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
     parser.add_argument("--jobs", type=int, default=3, help="histories at a time")
+    parser.add_argument("--no-holds", action="store_true", help="neither cut a file nor roll back")
     parser.add_argument("--release", metavar="COMMIT", help="try this release instead of the checkout")
     return parser.parse_args()
 
@@ -431,7 +464,9 @@ def main():
         contextlib.redirect_stderr(io.StringIO()),
         ThreadPoolExecutor(given.jobs) as threads,
     ):
-        for counts, violation in threads.map(lambda seed: play(seed, directory, program), seeds):
+        for counts, violation in threads.map(
+            lambda seed: play(seed, directory, program, not given.no_holds), seeds
+        ):
             totals += counts
             if violation:
                 wrong += 1

@@ -28,5 +28,7 @@ def test_a_rollback_outlasts_the_reload_and_the_restart_of_the_unit(tmp_path):
         assert "held by a rollback" in node.shell("keepalive-ctl status || true")
 
         node.shell("! keepalive-ctl reload")
-        node.shell("keepalive-ctl reload --confirm")
+        node.shell("! keepalive-ctl reload --confirm")
+        (hold,) = json.loads(node.shell("keepalive-ctl config status --json || true"))["holds"]
+        node.shell(f"keepalive-ctl reload --confirm {hold['word']}")
         assert state() == "accepted"

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -25,7 +26,7 @@ def test_typos_are_reported_and_deliberate_edits_are_applied():
 
 
 @pytest.mark.parametrize("release", [None, LAST_RELEASE])
-def test_the_playbook_deploys_a_file_or_a_correction_and_stops_at_a_bad_one(tmp_path, release):
+def test_the_playbook_deploys_a_file_and_stops_at_a_bad_or_held_one(tmp_path, release):
     config, control = tmp_path / "keepalived.conf", tmp_path / "control"
     environment = {
         **os.environ, "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "LC_ALL": "C.UTF-8",
@@ -68,8 +69,12 @@ def test_the_playbook_deploys_a_file_or_a_correction_and_stops_at_a_bad_one(tmp_
             assert run("keepalive-ctl", "config", "rollback", "1").returncode == 0
             repeated = play(web_servers=["127.0.0.11"])
             assert (repeated.returncode, "held by a rollback" in repeated.stdout) == (2, True)
-            correction = play(web_servers=["127.0.0.13"])
-            assert correction.returncode == 0, correction.stdout + correction.stderr
-            assert "127.0.0.13" in run("keepalive-ctl", "servers").stdout
+            edited = play(web_servers=["127.0.0.13"])  # within the service that the rollback has removed
+            assert (edited.returncode, "held by a rollback" in edited.stdout) == (2, True)
+            if release is None:
+                word = re.search(r"--confirm (hold-\w+)", edited.stdout)[1]
+                confirmed = play(web_servers=["127.0.0.13"], hold=word)
+                assert confirmed.returncode == 0, confirmed.stdout + confirmed.stderr
+                assert "127.0.0.13" in run("keepalive-ctl", "servers").stdout
         finally:
             daemon.terminate()

@@ -265,8 +265,10 @@ async def test_a_reload_does_not_end_a_rollback_unless_confirmed(start, daemon, 
             editor.save()
         with pytest.raises(ReloadRefused, match="confirm=True"):
             await daemon.reload()
+    with pytest.raises(ReloadRefused, match="only a hold that it names"):
+        await daemon.reload(confirm=True)
     assert await weights(daemon) == [1, 1]
-    await daemon.reload(confirm=True)
+    await daemon.reload(confirm=(await daemon.holds())[0].word)
     assert (await weights(daemon), await daemon.holds()) == ([1, 3], [])
 
 

@@ -25,6 +25,7 @@ from keepalive_py.config.blocks.virtual_server import ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import MemberLine
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
+from keepalive_py.config.differences import IDENTITIES
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import Kind, keywords_of
 from keepalive_py.config.schema.value_types import Block, Lines, Script, StatusCodes
@@ -191,8 +192,8 @@ def _differing_lists(
 
 
 def _diff_indexes(
-    old: Mapping[Hashable, Any],
-    new: Mapping[Hashable, Any],
+    old: Mapping[Any, Any],
+    new: Mapping[Any, Any],
     path_of: Callable[[Any], ConfigPath],
     diff_block: Callable[[Any, Any, ConfigPath], Iterable[Change]],
 ) -> Iterator[Change]:
@@ -296,7 +297,16 @@ def _diff_optional_block(old: Any, new: Any, path: ConfigPath) -> Iterator[Chang
 
 
 def _diff_named_blocks(old: Mapping[str, Any], new: Mapping[str, Any], keyword: str) -> Iterator[Change]:
-    return _diff_indexes(old, new, lambda block: (f"{keyword} {block.name}",), _diff_fields)  # type: ignore[arg-type]
+    """A block that has another name, but the same identity, is shown as changed."""
+
+    def identity(block: Any) -> Hashable:
+        fields = (each for each in _compared_fields(type(block)) if each.label in IDENTITIES.get(keyword, ()))
+        return tuple(getattr(block, field.name) for field in fields) or block.name
+
+    vanished = {identity(block): name for name, block in old.items() if name not in new}
+    new = {name if name in old else vanished.pop(identity(block), name): block for name, block in new.items()}
+    compare = _diff_block_with_checks if keyword == "vrrp_script" else _diff_fields
+    return _diff_indexes(old, new, lambda block: (f"{keyword} {block.name}",), compare)
 
 
 def _diff_vrrp(old: Config, new: Config) -> Iterator[Change]:
@@ -314,10 +324,6 @@ def _diff_vrrp(old: Config, new: Config) -> Iterator[Change]:
         if isinstance(kind, Lines):
             write = kind.entry.write
             yield from _diff_lines([*map(write, before)], [*map(write, after)], (keyword.name,))
-        elif keyword.name == "vrrp_script":
-            yield from _diff_indexes(
-                before, after, lambda block: (f"vrrp_script {block.name}",), _diff_block_with_checks
-            )
         elif isinstance(kind, Block) and kind.keyed:
             yield from _diff_named_blocks(before, after, keyword.name)
         else:

@@ -9,7 +9,7 @@ from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
-from keepalive_py.control.resources.config import ACCEPT, MAX_DIGITS
+from keepalive_py.control.resources.config import ACCEPT, HOLD, MAX_DIGITS
 from keepalive_py.control.resources.overrides import BEHALF, author
 
 VERSION: Final = Field(
@@ -175,7 +175,7 @@ CLUSTER: Final = (
         answer="The new version, which the nodes take one after the other.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(VERSION, REASON, AT_ONCE, FORCE, ACCEPT, REMOVE_FILES, BEHALF),
+        body=(VERSION, REASON, AT_ONCE, FORCE, ACCEPT, HOLD, REMOVE_FILES, BEHALF),
         handler=publish,
         errors=(404, 409, 413, 503),
     ),

@@ -27,10 +27,15 @@ NUMBER: Final = Field(
 )
 CONFIRM: Final = Field(
     name="confirm",
-    doc="Accept the reasons against these files that a refusal or a preview has shown. Any other reason "
-    "refuses the reload, which shows it.",
+    doc="Accept the reasons against these files that a refusal or a preview has shown, except holds. Any "
+    "other reason refuses the reload, which shows it.",
     type="boolean",
     default=False,
+)
+HOLD: Final = Field(
+    name="hold",
+    doc="Bring back what the hold with this `word` has undone. Join several words with commas.",
+    default="",
 )
 TRIAL: Final = Field(
     name="trial_seconds",
@@ -89,7 +94,7 @@ async def texts(call: Call) -> Response:
 
 
 async def preview(call: Call) -> Response:
-    return await call.host.config_state().preview(call.query["candidate"])
+    return await call.host.config_state().preview(call.query["candidate"], call.query["hold"])
 
 
 async def apply(call: Call) -> Response:
@@ -97,9 +102,11 @@ async def apply(call: Call) -> Response:
     configurations = call.host.config_state()
     if body["trial_seconds"] is not None:
         return await configurations.try_files(
-            body["trial_seconds"], confirm=body["confirm"], accept=body["accept"]
+            body["trial_seconds"], confirm=body["confirm"], accept=body["accept"], hold=body["hold"]
         )
-    return await configurations.apply(confirm=body["confirm"], unattended=body["unattended"])
+    return await configurations.apply(
+        confirm=body["confirm"], unattended=body["unattended"], hold=body["hold"]
+    )
 
 
 async def rollback(call: Call) -> Response:
@@ -148,7 +155,7 @@ CONFIG: Final = (
         answer="Changes, removed services, diagnostics, the verdict, and the reasons of a refusal.",
         role=Role.READER,
         scope=Scope.NODE,
-        query=(CANDIDATE,),
+        query=(CANDIDATE, HOLD),
         handler=preview,
         for_readers=without_arguments,
         fresh=True,  # an operator gets no response that was computed before the request
@@ -160,7 +167,7 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(CONFIRM, TRIAL, ACCEPT, UNATTENDED),
+        body=(CONFIRM, HOLD, TRIAL, ACCEPT, UNATTENDED),
         ignored=("keep_rollback", "keep_holds"),  # the command and the library of 0.11.0 send them
         handler=apply,
         errors=(409,),

@@ -12,9 +12,9 @@ from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.registered import is_pool_file
 from keepalive_py.sources.rendered import is_bundled
 
-__all__ = ["Edit", "WrittenFiles"]
+__all__ = ["EditedFiles", "WrittenFiles"]
 
-Edit = Mapping[str, str]  # the digest of each changed file, by its path
+EditedFiles = Mapping[str, str]  # the digest of each changed file, by its path
 ABSENT: Final = ""  # the digest of a file that the configuration does not have
 
 
@@ -27,7 +27,7 @@ class WrittenFiles:
         self._state_directory = state_directory
         self._digests: dict[str, str] = {}
 
-    def edit_since(self, before: WrittenFiles) -> Edit:
+    def edit_since(self, before: WrittenFiles) -> EditedFiles:
         """Return the files that differ from `before`. Blocks.
 
         Registered servers and our bundled templates are left out, because they change by themselves.
@@ -40,7 +40,7 @@ class WrittenFiles:
             if not is_bundled(path) and not is_pool_file(path, self._state_directory)
         }
 
-    def has(self, edit: Edit) -> bool:
+    def has(self, edit: EditedFiles) -> bool:
         """Tell whether each file of an edit has the text which the edit gave it."""
         return all(self._digest(path) == digest for path, digest in edit.items())
 

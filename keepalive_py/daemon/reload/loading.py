@@ -121,6 +121,7 @@ class LoadedConfig:
     generation: int = 0  # number of the saved configuration; 0: that of the files
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
     why: str = ""  # why another configuration than the files runs
+    lesser_evil: tuple[str, ...] = ()  # the damage with which a start runs the files (`Validation`)
 
     lacks_main_file: bool = False  # the main file is missing, or the template, or its values
     lacks_interface: bool = False  # an interface of VRRP is missing

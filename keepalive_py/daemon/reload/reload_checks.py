@@ -11,7 +11,9 @@ differ only in their threshold:
 | held | still have a change that was undone (`holds`) | refuses | keeps the last generation |
 
 A lenient reload is SIGHUP or the unit's reload under the name `keepalived`: a program that generates the file
-cannot answer a refusal. Unlike a start, it also refuses a blank file and what the host cannot do.
+cannot answer a refusal. Unlike a start, it also refuses a blank file, and what the host cannot do for a
+file that fails `-t` or has our keywords. Both run damaged files if the last generation would fight other
+nodes (`config.fights`).
 
 Mistakes that the last accepted configuration has do not count. A `LoadedConfig` is the result of reading the
 files: the `config`, the parser's `diagnostics`, and the texts (`capture`).
@@ -25,13 +27,21 @@ from functools import partial
 from operator import attrgetter
 from typing import Final
 
-from keepalive_py.config.damage import Edit, closed_services, harmful_losses, is_about_access, lost_lists
+from keepalive_py.config.damage import (
+    FileEdit,
+    closed_services,
+    harmful_losses,
+    is_about_access,
+    lost_lists,
+)
+from keepalive_py.config.fights import would_fight
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.language.source import SourceProblem, matching_paths
 from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import FINAL_KINDS, HOLD_KINDS, Reason, ReasonKind, located, reasons_of
+from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.unmatched_blocks import lost_extensions
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.absences import changes_by_absence, turned_to_multicast
@@ -41,7 +51,7 @@ from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Validation", "new_warnings", "start_blocker", "validate_reload"]
+__all__ = ["PendingReload", "Validation", "hold_remedy", "new_warnings", "start_blocker", "validate_reload"]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
@@ -49,10 +59,9 @@ CONFIRM_WITHOUT_LIST: Final = (
     "correct that and reload; `keepalive-ctl reload --confirm` would run the service without its access list"
 )
 END_HOLD: Final = {
-    ReasonKind.HOLD: "take the harmful change out of the files, and run `keepalive-ctl reload --trial`",
+    ReasonKind.HOLD: "revert the harmful change in the files, and run `keepalive-ctl reload --trial`",
     ReasonKind.HOLD_UNTIL_TRIAL: "correct what does harm, and run `keepalive-ctl reload --trial`",
 }
-BRINGS_BACK: Final = "`keepalive-ctl reload --confirm` would bring back what was undone, without a trial"
 MAX_IN_REFUSAL: Final = 10  # reasons in its one line; `Validation.reasons` has all
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 # These paths have no content that could have been lost.
@@ -103,6 +112,7 @@ class Validation:
     pending: PendingReload | None = None
     reasons: tuple[Reason, ...] = ()
     damage: tuple[str, ...] = ()  # the mistakes for which a start does not run it
+    lesser_evil: tuple[str, ...] = ()  # damage that a start runs, because the last generation would fight
     is_final: bool = False  # no confirmation can overrule it
     is_undone: bool = False  # it was applied, and taken back because the kernel refused a step
     is_confirmed: bool = False  # an operator has accepted the reasons, but one of them is final
@@ -121,16 +131,22 @@ class Validation:
         return "doubtful" if self.refusal else "fine"
 
     def waived(self) -> Validation:
-        return Validation(reasons=self.reasons)
+        return Validation(reasons=self.reasons, lesser_evil=self.lesser_evil)
 
-    def confirmed(self, shown: Collection[Reason]) -> Validation:
-        """Return the result of `--confirm`, which accepts only the reasons `shown` for these files."""
-        if not self.reasons:
-            return self
-        if set(self.reasons) <= set(shown):
+    def confirmed(self, shown: Collection[Reason] | None, words: Collection[str] = ()) -> Validation:
+        """Return the result of a confirmation. It accepts the holds that it names by their `words`. Of the
+        other reasons, `--confirm` accepts those `shown` for these files; None stands for another caller."""
+        left = [
+            each for each in self.reasons if not (each.word in words if each.word else each in (shown or ()))
+        ]
+        if self.reasons and not left:
             return replace(self, is_confirmed=True) if self.is_final else self.waived()
+        if shown is None or not left or self.is_final:
+            return self
         note = "--confirm accepts only what it has shown before, so read this, and repeat it"
-        return self if self.is_final else replace(self, remedy=f"{note}; {self.remedy}".removesuffix("; "))
+        if any(reason.word for reason in left):
+            note = "--confirm ends only a hold that it names"
+        return replace(self, remedy=f"{note}; {self.remedy}".removesuffix("; "))
 
 
 def validate_reload(
@@ -151,7 +167,10 @@ def validate_reload(
         is_start = True
     if new.config is None:  # a missing main file is no damage: that is how a node is retired
         blocker = start_blocker(options, new)
-        return Validation(blocker, CORRECT, damage=() if new.lacks_main_file else (blocker,), is_final=True)
+        is_damaged = not new.lacks_main_file and not would_fight(
+            _edit_of(options, running, new), new.errors, new.errors
+        )
+        return Validation(blocker, CORRECT, damage=(blocker,) if is_damaged else (), is_final=True)
     reasons = [*caller_reasons, *(() if is_start else _reload_only_reasons(running, new))]
     # A saved generation has run before in spite of its mistakes, and of any setting that behaves differently.
     if new.generation:
@@ -159,8 +178,7 @@ def validate_reload(
         remedy = "choose another generation, or accept that with `keepalive-ctl config rollback N --confirm`"
         return _refusal([reason for reason in reasons if reason.kind not in ignored], remedy)
 
-    losses = new_losses(running.diagnostics, new.diagnostics)
-    mistakes = _Mistakes(options, running, new, losses)
+    mistakes = _Mistakes(options, running, new)
     if blocker := start_blocker(options, new):
         return Validation(blocker, CORRECT, damage=mistakes.damage, is_final=True)
     reasons += mistakes.reasons
@@ -175,15 +193,21 @@ def validate_reload(
         refusal = f"{pending}: apply it with `keepalive-ctl reload --confirm`"
         return Validation(refusal, pending=pending, reasons=tuple(reasons))
 
-    validation = _refusal(reasons, _remedy(kinds, outages, mistakes.lacks_access_list))
+    validation = _refusal(reasons, _remedy(reasons, outages, mistakes.lacks_access_list))
     refusal = validation.refusal
-    errors = sum(loss.severity is Severity.ERROR for loss in losses)
+    errors = sum(loss.severity is Severity.ERROR for loss in mistakes.losses)
     if errors and validation.reasons[0].kind is ReasonKind.LOSS:
         refusal = f"{errors} new error(s), the first: {refusal}"
     is_tolerable = kinds <= _tolerable_kinds(new.config) and not (
         mistakes.damage or outages or options.strict
     )
-    return replace(validation, refusal=refusal, damage=mistakes.damage, is_tolerable=is_tolerable)
+    return replace(
+        validation,
+        refusal=refusal,
+        damage=mistakes.damage,
+        lesser_evil=mistakes.lesser_evil,
+        is_tolerable=is_tolerable,
+    )
 
 
 def _tolerable_kinds(config: Config) -> set[ReasonKind]:
@@ -205,15 +229,19 @@ def _refusal(reasons: Iterable[Reason], remedy: str) -> Validation:
     return Validation("; also: ".join(texts), remedy, reasons=ordered, is_final=is_final)
 
 
-def _remedy(kinds: set[ReasonKind], outages: Sequence[str], lacks_access_list: bool) -> str:
+def _remedy(reasons: Sequence[Reason], outages: Sequence[str], lacks_access_list: bool) -> str:
     if outages:
         more = f" and {len(outages) - MAX_IN_REFUSAL} more" if len(outages) > MAX_IN_REFUSAL else ""
         names = ", ".join(outages[:MAX_IN_REFUSAL]) + more
         return f"correct that and reload; a confirmation would close {names} to all clients"
-    for kind in HOLD_KINDS:
-        if kind in kinds:
-            return f"{END_HOLD[kind]}; {BRINGS_BACK}"
-    return CONFIRM_WITHOUT_LIST if lacks_access_list else CONFIRM
+    return hold_remedy(reasons) or (CONFIRM_WITHOUT_LIST if lacks_access_list else CONFIRM)
+
+
+def hold_remedy(reasons: Sequence[Reason]) -> str:
+    """Return the ways out of the holds among these reasons, or "" if there is none."""
+    holds = sorted((reason for reason in reasons if reason.word), key=lambda reason: reason.kind.value)
+    confirm = f"`keepalive-ctl reload --confirm {','.join(hold.word for hold in holds)}`"
+    return f"{END_HOLD[holds[0].kind]}; {confirm} would bring back what was undone" if holds else ""
 
 
 def _reload_only_reasons(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
@@ -233,20 +261,24 @@ def _reload_only_reasons(running: LoadedConfig, new: LoadedConfig) -> Iterator[R
 class _Mistakes:
     """What `new` would lose and `running` does not: the `reasons`, and the `damage` among them."""
 
-    def __init__(
-        self, options: Options, running: LoadedConfig, new: LoadedConfig, losses: Sequence[Diagnostic]
-    ) -> None:
-        old_config, config = running.config, new.config
-        assert old_config is not None
-        assert config is not None
-        read = partial(outline_of, config_id=options.config_id)
-        edit = Edit(old_config, config, partial(read, running.capture), partial(read, new.capture))
-        harmful = [*harmful_losses(edit, losses), *_of_unread_text(losses, running.capture, new.capture)]
-        closed = list(closed_services(edit))
-        changes = [*changes_by_absence(old_config, config, new.capture.texts), *closed]
+    def __init__(self, options: Options, running: LoadedConfig, new: LoadedConfig) -> None:
+        edit = _edit_of(options, running, new)
+        old_config, config = edit.running, edit.files
+        losses = new_losses(running.diagnostics, new.diagnostics)
+        if losses:
+            ended = new_diagnostics(new.losses, running.losses)
+            losses = edit.without_moved(losses, ended)
+        unread = list(_of_unread_text(losses, running.capture, new.capture))
+        harmful = [*harmful_losses(edit, losses), *unread]
+        closed = [located(*each) for each in closed_services(edit)]
         lists = list(lost_lists(edit, partial(_vanished, new.capture)))
-        damage = [*map(_with_hint, harmful), *(located(*each) for each in changes), *lists]
+        damage = [*map(_with_hint, harmful), *closed, *lists]
         doubts = [located(*each) for each in turned_to_multicast(old_config, config)]
+        doubts += _emptied_includes(running, new)
+        absent = changes_by_absence(old_config, config, new.capture.texts)
+        (damage if new.exit_status_of_test or new.capture.inputs else doubts).extend(
+            located(*each) for each in absent
+        )
         self.lacks_access_list = bool(lists) or (not closed and any(map(is_about_access, losses)))
 
         has_lost_match = bool(old_config.extended_services - config.extended_services)
@@ -257,13 +289,48 @@ class _Mistakes:
             (damage if has_lost_match or block.has_access_list else doubts).append(text)
             self.lacks_access_list |= block.has_access_list
 
+        self.losses = losses
         self.damage = tuple(dict.fromkeys(damage))
+        self.lesser_evil: tuple[str, ...] = ()
+        if damage and not (closed or self.lacks_access_list) and would_fight(edit, harmful, unread):
+            self.damage, self.lesser_evil = (), self.damage
         errors_first = sorted(losses, key=lambda loss: loss.severity is not Severity.ERROR)
+        lacks = list(host_lacks(running, new))
+        if lacks and _is_as_for_keepalived(edit, new):
+            lacks = [lack._replace(kind=ReasonKind.LOSS) for lack in lacks]
         self.reasons = [
             *reasons_of(ReasonKind.LOSS, *map(_with_hint, errors_first), *damage, *doubts),
             *reasons_of(ReasonKind.UNFIT, *_blanked_files(running.capture, new.capture)),
-            *host_lacks(running, new),
+            *lacks,
         ]
+
+
+def _edit_of(options: Options, running: LoadedConfig, new: LoadedConfig) -> FileEdit:
+    read = partial(outline_of, config_id=options.config_id)
+    configs = running.config or Config(), new.config or Config()
+    return FileEdit(*configs, partial(read, running.capture), partial(read, new.capture))
+
+
+def _is_as_for_keepalived(edit: FileEdit, new: LoadedConfig) -> bool:
+    """Tell whether the files pass `-t`, and keepalived would know all their lines."""
+    has_own_keyword = any(diagnostic.code == "own-keyword" for diagnostic in new.diagnostics)
+    return not (new.exit_status_of_test or has_own_keyword or any(edit.new.files[1:]))
+
+
+def _emptied_includes(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
+    """Describe the changed patterns of `include` that match nothing, if services vanish with them."""
+    before, after = running.capture.matches, new.capture.matches
+    patterns = [pattern for pattern, paths in after.items() if not paths and pattern not in before]
+    unread = {path for pattern in before.keys() - after.keys() for path in before[pattern]} - {
+        *new.capture.texts
+    }
+    if patterns and unread and running.config is not None and new.config is not None:
+        staying = {vs.identity for vs in new.config.virtual_servers}
+        emptied = {vs.identity for vs in new.config.empty_services}
+        for vs in running.config.virtual_servers:
+            is_unread = vs.where is not None and vs.where.file not in new.capture.texts
+            if vs.identity not in staying and (is_unread or vs.identity in emptied):
+                yield f"`include {patterns[0]}` matches no file, so {service_title(vs)} would be removed"
 
 
 def _of_unread_text(

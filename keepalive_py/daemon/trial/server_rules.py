@@ -29,6 +29,7 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 
 MIN_STUCK: Final = 2  # handshakes at one server; a single one may be a stray packet
+PATH_REMEDY: Final = "check its method, ports and local addresses"
 
 
 class Evidence(enum.Enum):
@@ -186,7 +187,7 @@ def _evaluate_existing_servers(
 
 def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Problem:
     what = f"clients do not get through by {server.path.forwarding.value}"
-    remedy = "check its method, ports and local addresses"
+    remedy = PATH_REMEDY
     if server.probe_failure is not None:
         evidence = f"{endpoint}: {server.probe_failure.what}"
         remedy = f"{remedy}, or {server.probe_failure.remedy}"

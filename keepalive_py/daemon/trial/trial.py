@@ -29,7 +29,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
-from keepalive_py.config.model import CheckConfig
+from keepalive_py.config.model import CheckConfig, Config
 from keepalive_py.control.reloads import Effect, TrialResult
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.reload.reloader import Reloader
@@ -38,6 +38,7 @@ from keepalive_py.daemon.trial.elections import Elections
 from keepalive_py.daemon.trial.evaluation import Evaluation, evaluate_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
+from keepalive_py.daemon.trial.repetition import is_expected, tests_of, unrepeated
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.sources import ChangedSources, LookUp, OpenGateway
 from keepalive_py.daemon.trial.traffic import Traffic
@@ -116,6 +117,7 @@ class NodeTrial:
         self._unaffected: set[ServiceKey] = set()
         self._after = NodeView()
         self._latest_counts: dict[ServiceKey, Counts] = {}
+        self._required: list[Effect] = []  # the tests of a failed trial that this one must repeat
 
     async def begin(self, had_quorum: Collection[str] = ()) -> None:
         """Record the node before the change. `had_quorum` is `with_quorum()` of an interrupted attempt."""
@@ -142,6 +144,15 @@ class NodeTrial:
 
     def with_quorum(self) -> list[str]:
         return sorted(str(key) for key, service in self._before.services.items() if service.is_up)
+
+    async def require(self, tests: Collection[Effect], config: Config) -> str:
+        """Note the tests that the edit can still fail, and return why one cannot be repeated, or ""."""
+        unaffected = set(map(str, await asyncio.to_thread(find_unaffected, self._old_written, config)))
+        expected = config.global_defs.expected_problems
+        self._required = [
+            each for each in tests if each[1] not in unaffected and not is_expected(each, expected)
+        ]
+        return unrepeated(self._required, self._before)
 
     async def _wait_for_first_checks(self) -> None:
         """Wait until every check has a verdict, at most MAX_FIRST_CHECK_TIME.
@@ -215,6 +226,8 @@ class NodeTrial:
                 awaits_traffic = bool(probes.tasks) or lacks_readings
                 is_complete = after.age >= seconds and not awaits_traffic and not evaluation.needs_time
                 if after.is_overdue or is_complete:
+                    if why := unrepeated(self._required, self._before, after):
+                        return TrialResult(failure=why)
                     return _result_of(evaluation, *self._skipped_work(after, awaits_traffic=awaits_traffic))
                 await asyncio.sleep(pace.after(loop.time() - sample_began))
         finally:
@@ -400,7 +413,8 @@ def _result_of(evaluation: Evaluation, *skipped_work: str) -> TrialResult:
         effects = tuple(
             (problem.kind, location) for problem in shown for location in sorted(problem.all_places)
         )
-        return TrialResult(failure=". ".join((*_first_lines(causes), consent)), effects=effects)
+        failure = ". ".join((*_first_lines(causes), consent))
+        return TrialResult(failure=failure, effects=effects, tests=tests_of(shown))
     return TrialResult(unverified=(*_first_lines(list(map(str, evaluation.unverified))), *skipped_work))
 
 

@@ -184,3 +184,16 @@ def test_commands_and_lists_are_shown_as_they_are_written():
 def test_a_server_of_a_group_is_named_with_its_protocol():
     change = Change(ChangeKind.ADDED, ("virtual_server group web UDP", "real_server 10.0.0.1 53"))
     assert change.subjects() == {"server": "[10.0.0.1]:udp:53"}
+
+
+@pytest.mark.parametrize(
+    "block",
+    [
+        "vrrp_instance {} {{\ninterface lo\nvirtual_router_id 1\n}}\n",
+        "bfd_instance {} {{\nneighbor_ip 192.0.2.1\n}}\n",
+        "track_file {} {{\nfile /run/weight\n}}\n",
+    ],
+)
+def test_a_renamed_block_is_the_same_block_as_for_a_reload(block):
+    old, new = (loaded(block.format(name)).config for name in "ab")
+    assert list(map(str, diff(old, new))) == [f"~ {block.split()[0]} b: name a -> b"]

@@ -114,13 +114,13 @@ class OneConfiguration:
     async def texts(self, number: int) -> None:
         return None
 
-    async def preview(self, candidate="") -> dict[str, Any]:
+    async def preview(self, candidate="", hold: str = "") -> dict[str, Any]:
         return {}
 
-    async def apply(self, *, confirm: bool, unattended: bool) -> dict[str, Any]:
+    async def apply(self, *, confirm: bool, unattended: bool, hold: str) -> dict[str, Any]:
         return {}
 
-    async def try_files(self, seconds: float, *, confirm: bool, accept: bool) -> dict[str, Any]:
+    async def try_files(self, seconds: float, *, confirm: bool, accept: bool, hold: str) -> dict[str, Any]:
         return {}
 
     async def rollback(self, number: int, *, confirm: bool) -> dict[str, Any]:

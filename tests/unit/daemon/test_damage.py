@@ -67,9 +67,17 @@ TYPO = main(" interface lo", " interface lo\n nopremt")
 DAMAGED = {
     "a cut file": {"conf.d/shop.conf": SHOP[:150]},
     "a file cut between two blocks": {"conf.d/blog.conf": BLOG + "virtual_ser"},
-    "a lost first line of the last block": {
-        "conf.d/blog.conf": BLOG.replace(" }", " connect_timeout 1\n }\n }")
+    "a lost first line of a check": shop("  HTTP_GET {\n", ""),
+    "a brace that moves a line into the service": {
+        "conf.d/shop.conf": SHOP.replace(" real_server 10.0.0.2 80 {\n }\n", "").replace(
+            "  weight 3", "}\nweight 3"
+        )
     },
+    "a brace too many in a new deny list": {
+        "lists.conf": LISTS + "deny_address_group new {\n10.1.1.1\n}\n10.1.1.2\n}\n"
+    },
+    "a warning about one of our lines": {"conf.d/blog.conf": BLOG.replace("name blog", "name news!s")},
+    "a file with CR for line ends": {"conf.d/blog.conf": BLOG.replace("\n", "\r")},
     "a file of zeros": {"conf.d/blog.conf": "\0" * 100},
     "a lost closing brace": shop("  }\n }\n", "  }\n"),
     "a lost opening brace": shop("10.0.0.2 80 {", "10.0.0.2 80"),
@@ -78,7 +86,6 @@ DAMAGED = {
     "a misspelt check": shop("HTTP_GET", "HTTP_CHECK"),
     "a check without its page": shop("   url {\n    path /\n   }\n", ""),
     "a server with an invalid address": shop("10.0.0.2 80", "10.0.0.256 80"),
-    "a group that is not defined": shop("192.0.2.10 80", "group web"),
     "an instance without its id": main("virtual_router_id", "virtual_routr_id"),
     "an emptied allow list": {"lists.conf": LISTS.replace("10.7.0.0/16", "")},
     "an allow list that cannot be read": {"lists.conf": LISTS.replace("/16", "/61")},
@@ -110,6 +117,16 @@ DAMAGED = {
 }
 NOT_DAMAGED = {
     "a skipped line": TYPO,
+    "a group that is not defined": shop("192.0.2.10 80", "group web"),
+    "a command that needs a shell": main(
+        " interface lo", ' interface lo\n notify_master "/bin/echo a >>log"'
+    ),
+    "a password that is cut": main("auth_pass secret", "auth_pass Spring!"),
+    "a further word": shop("weight 3", "weight 4 5"),
+    "a brace too many at the end": {"conf.d/blog.conf": BLOG.replace("10.0.0.3", "10.0.0.4") + "}\n"},
+    "a brace too many before a new line": {"conf.d/blog.conf": BLOG.replace(" }", " }\n}\nquorum 2")},
+    "a CR in a comment": {"conf.d/blog.conf": "# a\rb\n" + BLOG},
+    "a pattern that matches nothing any more": main("*.conf", "*.cnof"),
     "a skipped line beside a secret": main("auth_pass", "colour blue\n auth_pass"),
     "an emptied deny list beside a typo": {"lists.conf": LISTS.replace("10.7.0.9", ""), **TYPO},
     "a removed attachment beside a typo": shop("waddr_group_name office", "delay_lop 5"),
@@ -200,12 +217,11 @@ SECOND = INSTANCE.replace("pair", "second").replace("id 1", "id 2")
     ("text", "word", "typo"),
     [
         (SECOND.replace(" authentication", HMAC + " authentication"), "active_key 1", "active_key 2"),
-        (SHOP.replace("10 80", "12 80").replace("path /", 'path /\n regex "(up)"'), "(up)", "(up"),
         (NEW.replace("TCP", "TCP\n sorry_server 10.0.0.9 80"), "10.0.0.9", "::9"),
         (LOCAL, "57 lo", "57 = lo"),
         (GROUP, "fwmark 3", "fwmark 3\n 2001:db8::1 80"),
     ],
-    ids=["the active key", "a pattern", "the sorry server", "an entry", "a group"],
+    ids=["the active key", "the sorry server", "an entry", "a group"],
 )
 def test_a_line_that_puts_what_ran_out_of_work(edited, tmp_path, text, word, typo):
     options, before, running = edited({"conf.d/new.conf": text})
@@ -213,6 +229,73 @@ def test_a_line_that_puts_what_ran_out_of_work(edited, tmp_path, text, word, typ
     (tmp_path / "conf.d/new.conf").write_text(text.replace(word, typo))
     assert is_damaged(options, running, load(options))
     assert validate_reload(options, before, load(options)).verdict == "doubtful"
+
+
+@pytest.mark.parametrize(
+    ("text", "before", "after"),
+    [
+        (SECOND.replace("192.0.2.20", "192.0.2.20\n192.0.2.300"), "second", "third"),
+        (SECOND.replace(" interface lo", " interface lo\n track_script {\n app\n }"), "second", "third"),
+        (NEW.replace("3 80 {", "3 80 {\nTCP_CHEK {\n}"), "10.0.0.3", "10.0.0.4"),
+        (NEW.replace("TCP", "TCP\n real_server 10.0.0.300 80 {\n}"), "12 80", "12 81"),
+    ],
+)
+def test_an_old_mistake_stays_old_in_a_renamed_or_moved_block(edited, tmp_path, text, before, after):
+    options, _, running = edited({"conf.d/new.conf": text})
+    assert running.losses
+    (tmp_path / "conf.d/new.conf").write_text(text.replace(before, after))
+    assert validate_reload(options, running, load(options)).verdict == "fine"
+
+
+def test_a_changed_pattern_may_match_nothing_if_no_service_vanishes(edited):
+    changes = main("include lists.conf", "include lists.conf\ninclude conf.d/*.more")
+    assert not validate_reload(*edited({**changes, "conf.d/blog.conf": None})).refusal
+    verdict = validate_reload(*edited(main("*.conf", "*.cnof")))
+    assert ("*.cnof` matches no file" in verdict.refusal, verdict.is_tolerable) == (True, True)
+
+
+WIEGHT = shop("weight 3", "wieght 3")
+NEW_PASSWORD = main("secret", "another")
+WOULD_FIGHT = {
+    "a password": {**NEW_PASSWORD, **WIEGHT},
+    "no password": {**main(MAIN[MAIN.index(" authentication") : MAIN.index(" virtual_ip")], ""), **WIEGHT},
+    "a number": {**main("id 1", "id 2"), **WIEGHT},
+    "a version": {**main("id 1", "id 1\nversion 3"), **WIEGHT},
+    "a peer": {**main("id 1", "id 1\nunicast_peer {\n127.0.0.2\n}"), **WIEGHT},
+    "an address": {**main("192.0.2.10", "192.0.2.99"), **WIEGHT},
+    "the address of a service": {"conf.d/blog.conf": None, **WIEGHT},
+    "a renamed instance": {"main.conf": MAIN.replace("pair", "mail").replace("id 1", "id 2"), **WIEGHT},
+    "a password beside a cut file": {"main.conf": MAIN.replace("secret", "another")[: MAIN.index("192.0")]},
+    "a password beside a fatal line": {**NEW_PASSWORD, **shop("weight 3", "weight")},
+    "an address before a lost brace": {"main.conf": MAIN.replace("192.0.2.10", "192.0.2.99")[:-2]},
+    "a password of an instance that is left out": {
+        "main.conf": MAIN.replace("secret", "another").replace("interface", "interfce")
+    },
+}
+WOULD_NOT_FIGHT = {
+    "a priority": {**main("id 1", "id 1\npriority 7"), **WIEGHT},
+    "the default version": {**main("id 1", "id 1\nversion 2"), **WIEGHT},
+    "a misspelt password": main("auth_pass", "auth_pas"),
+    "a misspelt block of the password": main("authentication", "authenticaton"),
+    "an invalid number": main("id 1", "id 1O"),
+    "a misspelt list of addresses": main("virtual_ipaddress", "virtual_ipadress"),
+    "an invalid address of a service": {"conf.d/blog.conf": BLOG.replace("2.11", "2.1l")},
+    "a cut in the password": {"main.conf": MAIN[: MAIN.index("cret")]},
+    "a cut in an address": {"main.conf": MAIN[: MAIN.index("2.10") + 3]},
+    "a cut before the instance": {"main.conf": MAIN[: MAIN.index("nstance")]},
+    "a lost list": {**NEW_PASSWORD, **shop("waddr_group_name", "wadr_group_name")},
+    "a list beyond a cut": {**NEW_PASSWORD, "conf.d/shop.conf": SHOP[: SHOP.index(" waddr")]},
+    "a second name": {**NEW_PASSWORD, **DAMAGED["a second name for a running service"]},
+    "local addresses": {**NEW_PASSWORD, **DAMAGED["local addresses that include a server"]},
+}
+
+
+@pytest.mark.parametrize("name", [*WOULD_FIGHT, *WOULD_NOT_FIGHT])
+def test_damage_keeps_no_generation_that_would_fight_other_nodes(edited, name):
+    verdict = validate_reload(*edited({**WOULD_FIGHT, **WOULD_NOT_FIGHT}[name]))
+    assert verdict.refusal
+    assert bool(verdict.damage) == (name in WOULD_NOT_FIGHT)
+    assert bool(verdict.lesser_evil) == verdict.is_tolerable == (name in WOULD_FIGHT and not verdict.is_final)
 
 
 @pytest.mark.parametrize("is_first", [True, False])

@@ -88,3 +88,114 @@ def test_a_removed_server_stays_held_while_others_come():
     (hold,) = holds.on(written(servers((1, 3))))
     assert hold.reason.text.endswith("- virtual_server 192.0.2.10 80 TCP: real_server 10.0.0.2 80")
     assert not holds.on(written(servers((1, 2, 3))))
+
+
+def files(text):
+    return ConfigSnapshot("/k", texts={"/k": text.replace(";", "\n").encode()}, matches={"/k": ("/k",)})
+
+
+SITE = """allow_address_group office {;10.7.0.0/16;};allow_address_group all {;0.0.0.0/0;}
+vrrp_script app {;script /bin/true;}
+vrrp_instance one {;interface lo;virtual_router_id 1;priority 150;track_script {;};}
+vrrp_instance two {;interface lo;virtual_router_id 2;priority 110;}
+virtual_server 192.0.2.10 80 {;protocol TCP;lb_algo rr;quorum 2;waddr_group_name office
+real_server 10.0.0.1 80 {;weight 1;TCP_CHECK {;};};real_server 10.0.0.2 80 {;TCP_CHECK {;};};}
+virtual_server 192.0.2.11 80 {;protocol TCP;lb_algo lc;};"""
+STRANGER = "10.7.0.0/16", "10.7.0.0/16;10.1.0.0/24"
+MOVE, RENAME = ("10 80", "10 81"), ("office", "staff")
+ADDED = "real_server 10.0.0.2", "real_server 10.0.0.3 80 {;weight 3;};real_server 10.0.0.2"
+WRONG_PORT = "TCP_CHECK {", "TCP_CHECK {;connect_port 9"
+THIRD = "vrrp_script", "vrrp_instance three {;interface lo;virtual_router_id 3;};vrrp_script"
+# The edits that are undone, the later ones, and what may then apply the files.
+HISTORIES = {
+    "a renamed list": ([STRANGER], [RENAME], "word"),
+    "a list that was renamed with the edit": ([STRANGER, RENAME], [RENAME[::-1]], "trial"),
+    "a line that names a renamed list": ([("name office", "name all")], [(" all", " world")], "word"),
+    "an entry that names a renamed script": (
+        [("track_script {", "track_script {;app")],
+        [("app", "web")],
+        "word",
+    ),
+    "a changed line in a moved service": ([("algo rr", "algo sh")], [MOVE], "word"),
+    "a removed line in a moved service": ([("quorum 2;", "")], [MOVE], "word"),
+    "a line in a moved server of a moved service": ([WRONG_PORT], [(" 80 ", " 81 ")], "word"),
+    "a line that is reverted in a moved service": (
+        [("algo rr", "algo sh")],
+        [MOVE, ("algo sh", "algo rr")],
+        "reload",
+    ),
+    "a line that another service always had": (
+        [("algo rr", "algo lc")],
+        [("10 80 {;protocol TCP;lb_algo lc", "9 80 {")],
+        "reload",
+    ),
+    "a renamed instance": ([("priority 150", "priority 50")], [("one", "first")], "word"),
+    "swapped names": (
+        [("priority 150", "priority 50")],
+        [("one", "x_x"), ("two", "one"), ("x_x", "two")],
+        "word",
+    ),
+    "an added instance that is renamed and edited": ([THIRD], [("three {", "four {;nopreempt")], "word"),
+    "an edit within an added server": ([ADDED], [("weight 3", "weight 4")], "word"),
+    "an added server in a moved service": ([ADDED], [MOVE], "word"),
+    "the corrected address of an added server": ([ADDED], [("10.0.0.3", "10.0.0.4")], "reload"),
+    "a third value beside another change": (
+        [("quorum 2", "quorum 3"), ADDED],
+        [("quorum 3", "quorum 4")],
+        "word",
+    ),
+    "a corrected generator": ([WRONG_PORT, ADDED, ("weight 1", "weight 2")], [WRONG_PORT[::-1]], "reload"),
+    "a corrected generator with other servers": (
+        [WRONG_PORT, ADDED],
+        [WRONG_PORT[::-1], ("10.0.0.1", "10.0.0.5"), ("10.0.0.2", "10.0.0.6")],
+        "reload",
+    ),
+    "a generator with other servers": (
+        [WRONG_PORT],
+        [("10.0.0.1", "10.0.0.5"), ("10.0.0.2", "10.0.0.6")],
+        "word",
+    ),
+    "a weight that is reverted by chance": (
+        [ADDED, ("weight 1", "weight 2")],
+        [("weight 2", "weight 1")],
+        "trial",
+    ),
+}
+
+
+def edited(text, edits):
+    for old, new in edits:
+        assert old in text
+        text = text.replace(old, new)
+    return text
+
+
+@pytest.mark.parametrize("name", HISTORIES)
+def test_what_ends_a_hold_also_after_a_restart(name, tmp_path):
+    undone, later, expected = HISTORIES[name]
+    holds = Holds(StateDirectory(str(tmp_path)))
+    holds.save([holds.create(State.ROLLED_BACK, files(edited(SITE, undone)), files(SITE), "a test")])
+    holds.load()
+
+    left = holds.on(files(edited(SITE, [*undone, *later])), files(SITE))
+    assert ("reload" if not left else "trial" if left[0].is_corrected else "word") == expected
+    assert not holds.on(files(SITE))
+
+
+def test_a_hold_of_the_last_release_follows_a_renamed_block_and_keeps_one_word(tmp_path):
+    holds = Holds(StateDirectory(str(tmp_path)))
+    holds.save([holds.create(State.FAILED, files(edited(SITE, [STRANGER])), files(SITE), "a test")])
+    file = tmp_path / "config/held.json"
+    saved = json.loads(file.read_text())
+    (stored,) = saved["edits"]
+    assert [len(row) for row in stored["differences"]] == [5]  # the last release reads no other length
+    del stored["marks"], stored["word"], stored["tests"]
+    stored["effects"] = [["clients_denied", "TCP 192.0.2.10:80"]]
+    file.write_text(json.dumps(saved))
+
+    words = set()
+    for _ in range(2):
+        holds.load()
+        (hold,) = holds.on(files(edited(SITE, [STRANGER, RENAME])), files(SITE))
+        words.add(hold.word)
+    assert (len(words), hold.tests) == (1, (("clients_denied", "TCP 192.0.2.10:80"),))

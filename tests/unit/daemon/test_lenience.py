@@ -64,6 +64,11 @@ APPLIED = {
     "a new tracked file": (A, "track_file f {;file /not/yet;};" + instance("track_file {;f;}")),
     "no port for a new check": (service(), service(TCP.replace("8080", "0"))),
     "a new address of the other family": (A, instance(address="192.0.2.65;2001:db8::1")),
+    "the file of a tracker": tuple(
+        f"track_file f {{;file {path};}};" + instance("track_file {;f;}")
+        for path in ("/dev/null", "/not/yet")
+    ),
+    "the script of a check": (service(MISC), service(MISC.replace("/bin/true", "/not/yet"))),
     "another port with DR": (service(), service().replace("10.0.0.1 53", "10.0.0.1 54")),
 }
 REFUSED = {
@@ -91,11 +96,10 @@ REFUSED = {
     "the script of a tracker": (TRACKER + instance(TRACKS), LATE.replace("late", "app") + instance(TRACKS)),
     "the account of a tracker": (TRACKER + instance(TRACKS), SECURE + TRACKER + instance(TRACKS)),
     "the name of a tracker": (TRACKER + instance(TRACKS), TRACKER + instance("track_script {;ap;}")),
-    "the file of a tracker": tuple(
-        f"track_file f {{;file {path};}};" + instance("track_file {;f;}")
-        for path in ("/dev/null", "/not/yet")
+    "the script of a check beside our keywords": tuple(
+        service(MISC.replace("/bin/true", path), "lb_kind DR;protocol TCP;name dns")
+        for path in ("/bin/true", "/not/yet")
     ),
-    "the script of a check": (service(MISC), service(MISC.replace("/bin/true", "/not/yet"))),
     "the account of a check": (service(MISC), SECURE + service(MISC)),
     "a check beside a new one": (
         service(MISC),

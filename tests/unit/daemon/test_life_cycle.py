@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import sys
 from argparse import Namespace
 from dataclasses import replace
 from pathlib import Path
@@ -26,7 +27,7 @@ from keepalive_py.testing import run_daemon
 
 FAILURE = TrialResult("clients fail", effects=(("quorum_lost", "shop"),))
 NEEDS_RESTART = "instance blue\n"
-DAMAGE = "}\n"
+DAMAGE = "\0\n"
 
 
 def service(team, weight):
@@ -79,7 +80,10 @@ class Node:
 
     async def confirm(self):
         await self.requests.preview()
-        return await self.reload(confirm=True)
+        return (await self.requests.apply(confirm=True, hold=self.words()))["state"]
+
+    def words(self):
+        return ",".join(hold["word"] for hold in self.requests.status()["holds"])
 
     def running(self):
         return weights(self.runtime.running.loaded)
@@ -276,7 +280,7 @@ async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(roll
     assert "team-blog.conf is held by a rollback" in await node.signal()
     assert (await node.reload(), node.running(), node.at_start()) == ("rolled_back", [1, 1], [1, 1])
     assert node.holds() == [("rolled_back", ["team-blog.conf"])]
-    assert (await node.reload(confirm=True), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
+    assert (await node.confirm(), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
 
 
 @pytest.mark.slow
@@ -321,13 +325,16 @@ async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("comment", "end"), [("", [2, 1]), ("# another edit\n", [1, 1])])
-async def test_a_rollout_brings_back_only_the_very_version_that_was_rolled_back(rolled_back, comment, end):
+@pytest.mark.parametrize(
+    ("comment", "by_number", "end"), [("", True, [2, 1]), ("", False, [1, 1]), ("# an edit\n", True, [1, 1])]
+)
+async def test_a_rollout_brings_back_only_the_very_version_that_it_names(
+    rolled_back, comment, by_number, end
+):
     rolled_back.edit("blog", 2, comment)
     path = rolled_back.directory / "team-blog.conf"
-    shared = SharedFile(
-        SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True), VersionOrigin.NEW
-    )
+    texts, install = SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True)
+    shared = SharedFile(texts, install, VersionOrigin.NEW, is_older_version=by_number)
     rolled_back.verdicts.put_nowait(TrialResult())
     await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
     assert rolled_back.running() == end
@@ -385,7 +392,7 @@ async def test_a_failed_edit_waits_for_a_confirmation_whatever_other_teams_do(no
     node.edit("shop", 3)
     assert (await node.reload(), node.running(), node.at_start()) == ("failed", [1, 1], [1, 1])
     assert "team-blog.conf has failed its trial" in (await node.requests.preview())["failed_trials"][0]
-    assert (await node.reload(confirm=True), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
+    assert (await node.confirm(), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
 
 
 @pytest.mark.slow
@@ -641,9 +648,10 @@ async def test_a_rollout_goes_on_to_a_node_that_can_try_what_the_watch_has_appli
     [
         ((2, "lc"), 2, False),
         ((2, "lc"), 1, True),  # one is reverted
-        ((2, "lc"), 3, False),  # altering one says nothing about the other file
+        ((1, "lc"), 2, True),
+        ((2, "lc"), 3, False),  # a third value says nothing about the others
         ((3, "lc"), 2, False),
-        ((3, "lc"), 3, True),
+        ((3, "lc"), 3, False),
     ],
 )
 async def test_a_trial_applies_the_rest_of_a_rollback_after_a_correction(node, blog, shop, is_applied):
@@ -669,6 +677,68 @@ async def test_an_undone_block_does_not_return_with_an_edit_inside_it(node):
     await node.try_files(FAILURE)
     new.write_text(new.read_text().replace("weight 7", "weight 8"))
     assert "+ virtual_server 192.0.2.10 83 TCP" in await node.signal()
+    new.write_text(new.read_text().replace(" 83 ", " 84 "))
+    assert await node.signal() == ""
+
+
+async def test_only_a_confirmation_that_names_a_hold_ends_it(rolled_back):
+    node, word = rolled_back, rolled_back.words()
+    for hold in ("", "", "hold-other"):
+        refused = (await node.requests.apply(confirm=True, hold=hold))["refused"]
+        assert f"`keepalive-ctl reload --confirm {word}`" in refused["remedy"]
+    assert (await node.requests.preview(hold=word))["refused"] is None
+    assert (await node.requests.review(SharedTexts({}), word)).refusal == ""
+    await node.runtime.life_cycle.recall()  # as after a restart
+    await node.requests.apply(confirm=True, hold=f"hold-other,{word}")
+    assert node.running() == [2, 1]
+
+    await node.requests.rollback(1)
+    assert (await node.requests.apply(confirm=True, hold=word))["refused"]
+
+
+async def test_the_word_of_a_hold_accepts_no_other_reason(rolled_back):
+    rolled_back.edit("shop", 2, "wrong\n")
+    request = ReloadRequest(hold_words=(rolled_back.words(),))
+    assert "wrong" in (await rolled_back.requests.submit(request).result()).failure
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way_out", ["accept", "word", "revert"])
+async def test_a_trial_that_cannot_repeat_the_failed_test_applies_nothing(node, way_out):
+    denied = (("clients_denied", "TCP 192.0.2.10:81"),)
+    node.edit("blog", 2)
+    node.edit("shop", 2)
+    await node.try_files(TrialResult("clients are denied", effects=denied, tests=denied))
+    node.edit("shop", 3)
+    for _ in range(2):
+        status = await node.requests.try_files(1, confirm=False)
+        assert "TCP 192.0.2.10:81 has no clients" in status["trial"]["failure"]
+        assert (status["state"], node.running(), node.at_start()) == ("failed", [1, 1], [1, 1])
+    assert len(node.accepted) == 1
+
+    node.edit("shop", 1 if way_out == "revert" else 3)
+    await node.try_files(TrialResult(), accept=way_out == "accept", hold=node.words() * (way_out == "word"))
+    assert node.running()[0] == 2
+
+
+@pytest.mark.slow
+async def test_damage_that_runs_for_the_sake_of_other_nodes_is_critical_until_it_is_corrected(
+    node, monkeypatch
+):
+    def critical():
+        return [
+            each.kind for each in node.runtime.components.problems() if each.severity is Severity.CRITICAL
+        ]
+
+    monkeypatch.setattr(sys, "argv", ["/usr/sbin/keepalived"])
+    blog, shop = (service(team, 2).replace("192.0.2.10", "192.0.2.11") for team in ("blog", "shop"))
+    (node.directory / "team-blog.conf").write_text(blog)
+    for typo, expected in (("\0\n", ["config_damaged"]), ("#\n\0\n", ["config_damaged"]), ("# none\n", [])):
+        (node.directory / "team-shop.conf").write_text(shop)
+        node.main.with_name("team-new.conf").write_text(typo)
+        assert bool(load_at_start(node.runtime.options, read_only=True).lesser_evil) == (typo == "\0\n")
+        assert not (await node.requests.submit(ReloadRequest(is_unattended=True)).result()).failure
+        assert (node.running(), critical()) == ([2, 2], expected)
 
 
 async def test_a_hold_of_an_earlier_release_gets_its_differences(rolled_back):

@@ -13,7 +13,7 @@ from keepalive_py import library
 from keepalive_py.announcer.component import block_of
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.cli.ctl import main
-from keepalive_py.config.damage import Edit, closed_services
+from keepalive_py.config.damage import FileEdit, closed_services
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.mibs import traps
@@ -170,8 +170,8 @@ def test_a_service_does_not_lose_the_access_list_of_the_other_family():
         group.replace("192.0.2.0/24", "") + marked("inet", SERVER4, "waddr_group_name office") + IPV6
     )
 
-    assert not list(closed_services(Edit(config, config, None, None)))
-    assert len(list(closed_services(Edit(config, emptied, None, None)))) == 1
+    assert not list(closed_services(FileEdit(config, config, None, None)))
+    assert len(list(closed_services(FileEdit(config, emptied, None, None)))) == 1
 
 
 async def test_a_trap_counts_the_servers_of_its_own_family(start, monkeypatch):

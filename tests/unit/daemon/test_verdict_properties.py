@@ -2,7 +2,8 @@
 
 Each object that ran, and that the intended file still has, works as in the old file or in the intended one. A
 typo may only make a new setting miss its effect, and one that leaves a valid value, such as another
-port or interface, is exempt. A change that was undone never returns unasked.
+port or interface, is exempt. So is one that `-t` does not find, and one beside a removed address, which the
+other nodes may have by now. A change that was undone never returns unasked.
 """
 
 import random
@@ -10,8 +11,10 @@ import sys
 from dataclasses import replace
 from unittest import mock
 
+import config_corpus
 import pytest
 from daemon_rig import config_of
+from lab import hold_histories
 
 from keepalive_py.config.language.diagnostics import Grade
 from keepalive_py.config.tools.diff import ChangeKind, diff
@@ -93,11 +96,106 @@ def test_a_typo_that_a_start_applies_harms_nothing_that_ran():
         intended = OLD.replace(*chance.choice(EDITS))
         assert validate_reload(Options(), running, loaded(intended)).verdict == "fine"
         files = loaded(with_typo(intended, chance))
-        verdict = validate_reload(Options(), running, files).verdict
-        verdicts.add(verdict)
-        if verdict == "doubtful" and any(loss.grade is not Grade.USELESS for loss in files.losses):
+        validation = validate_reload(Options(), running, files)
+        verdicts.add(validation.verdict)
+        is_found = any(loss.grade is not Grade.USELESS and loss.exit_class for loss in files.losses)
+        if validation.lesser_evil:
+            assert "192.0.2.11\n" not in intended, (seed, validation.lesser_evil)
+        elif validation.verdict == "doubtful" and is_found:
             assert harm(files.config, intended) == [], (seed, [loss.summary for loss in files.losses])
     assert verdicts == {"fine", "doubtful", "damaged"}
+
+
+@pytest.mark.slow
+def test_files_that_pass_the_test_run_at_a_start_and_at_a_lenient_reload():
+    edits = 0
+    for where in config_corpus.WHERE:
+        passing = [
+            each for each in (loaded(entry.text) for entry in config_corpus.entries(where)) if passes(each)
+        ]
+        chance = random.Random(where)
+        for files in (each for each in passing if each.losses):
+            for running in chance.choices(passing, k=5):
+                validation = validate_reload(Options(), running, files, is_start=True)
+                assert validation.is_tolerable, (
+                    running.capture.texts,
+                    files.capture.texts,
+                    validation.refusal,
+                )
+                edits += 1
+    assert edits > 200
+
+
+def passes(files):
+    """Tell whether the files pass `-t`, are whole, and have only keepalived's keywords."""
+    codes = {diagnostic.code for diagnostic in files.diagnostics}
+    is_blank = not files.capture.texts["/k"].strip()
+    return files.config and not (
+        files.exit_status_of_test or is_blank or codes & {"own-keyword", "unfinished-block"}
+    )
+
+
+PAIR = """\
+vrrp_instance pair {;interface lo;virtual_router_id 7;priority 150;advert_int 2
+authentication {;auth_type PASS;auth_pass first;};unicast_peer {;127.0.0.2;}
+virtual_ipaddress {;192.0.2.10;192.0.2.11;};}
+vrrp_instance mail {;interface lo;virtual_router_id 9;priority 120;virtual_ipaddress {;192.0.2.25;};}
+virtual_server 192.0.2.10 80 {;lb_algo wrr;lb_kind DR;protocol TCP
+real_server 10.0.0.1 80 {;weight 3;TCP_CHECK {;connect_port 8080;};};}
+""".replace(";", "\n")
+PAIR_EDITS = [
+    ("auth_pass first", "auth_pass second"),
+    ("auth_pass first", "auth_pass Spring!"),
+    ("authentication {\nauth_type PASS\nauth_pass first\n}\n", ""),
+    ("virtual_router_id 7", "virtual_router_id 8"),
+    ("priority 120", "priority 120\nversion 3"),
+    ("127.0.0.2", "127.0.0.3"),
+    ("192.0.2.11\n", ""),
+    ("192.0.2.25", "192.0.2.26"),
+    (PAIR[PAIR.index("vrrp_instance mail") : PAIR.index("virtual_server")], ""),
+    ("instance mail", "instance post"),
+    ("weight 3", "weight 4"),
+]
+
+
+def routers(config):
+    """Return, for each address, what its routers must agree on."""
+    return {
+        line.address: (each.virtual_router_id, each.version, each.authentication, each.unicast_peers)
+        for each in (config.vrrp_instances.values() if config else ())
+        for line in each.virtual_addresses
+    }
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("first", range(0, 1000, 100))
+def test_a_start_with_a_typo_fights_no_node_that_runs_the_intended_files(first):
+    """The peer runs the intended text, and another node has the addresses that it lacks. keepalived would run
+    the text with the typo. A typo in the very line that was edited leaves unknown what was meant."""
+    kept = 0
+    for seed in range(first, first + 100):
+        chance, running, intended = random.Random(seed), loaded(PAIR), PAIR
+        for _ in range(2):
+            before = intended
+            intended = intended.replace(*chance.choice(PAIR_EDITS))
+            text = with_typo(intended, chance) if chance.random() < 0.85 else intended + chance.choice("{}")
+            is_in_edit = not set(intended.splitlines()) - set(before.splitlines()) <= set(text.splitlines())
+            files, peer = loaded(text), loaded(intended)
+            if validate_reload(Options(), running, files, is_start=True).damage and not is_in_edit:
+                kept += 1
+                fights = [
+                    not routers(each.config).items() <= routers(peer.config).items()
+                    for each in (running, files)
+                ]
+                assert fights != [True, False], (seed, text)
+            running = peer
+    assert kept
+
+
+@pytest.mark.sampled
+@pytest.mark.parametrize("seed", range(40))
+async def test_an_undone_change_returns_only_when_it_is_asked_for(seed, tmp_path):
+    await hold_histories.play(seed, tmp_path)
 
 
 @pytest.mark.sampled

@@ -37,6 +37,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help="read FILE as PATH (default: the main file, or the values)",
     )
     common_arguments(parser)
+    add("--confirm", metavar="HOLD", help="judge the file as if the hold with this word had ended")
     add("--no-daemon", action="store_true", help="ask no daemon; the options below stand for its options")
     add("-f", "--use-file", metavar="FILE", help=f"the main file (default {DEFAULT_CONFIG})")
     add("-t", "--template", metavar="FILE", help="create the configuration from this Jinja2 template")
@@ -61,7 +62,9 @@ def run(args: argparse.Namespace) -> int:
     else:
         # The text reaches the daemon in a private file beside its socket, which the token names.
         with candidate.offered(args.control) as token:
-            preview = Client(args.control).get("/v1/config/preview", candidate=token)
+            preview = Client(args.control).get(
+                "/v1/config/preview", candidate=token, hold=args.confirm or None
+            )
     # If no include reads the path of --as, the candidate was not tested at all.
     if args.target and not preview["refused"] and not any(map(candidate.replaces, preview["files"])):
         raise KeepaliveError(f"the configuration does not read {args.target}: correct --as, or include it")
