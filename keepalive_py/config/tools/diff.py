@@ -300,7 +300,8 @@ def _diff_named_blocks(old: Mapping[str, Any], new: Mapping[str, Any], keyword: 
     """A block that has another name, but the same identity, is shown as changed."""
 
     def identity(block: Any) -> Hashable:
-        fields = (each for each in _compared_fields(type(block)) if each.label in IDENTITIES.get(keyword, ()))
+        kind: type = type(block)
+        fields = (each for each in _compared_fields(kind) if each.label in IDENTITIES.get(keyword, ()))
         return tuple(getattr(block, field.name) for field in fields) or block.name
 
     vanished = {identity(block): name for name, block in old.items() if name not in new}
