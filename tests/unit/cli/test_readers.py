@@ -108,7 +108,7 @@ def test_no_resource_shows_them(tmp_path, echo, cause):
         paths = [each.path for each in RESOURCES if each.method == "GET" and each.role is Role.READER]
         paths = [path.replace("/events", "/events?follow=false") for path in paths if "{" not in path]
         answers = {path: get(path) for path in paths}
-        answers["log"] = "\n".join(line for line in daemon.lines() if not line.startswith("  ~ "))
+        answers["log"] = "\n".join(daemon.lines())
         leaks = {path: text.split(SECRET)[:-1] for path, text in answers.items() if SECRET in text}
         assert not leaks, "\n".join(f"{path} {part[-90:]}" for path in leaks for part in leaks[path])
         change = "weight 1 -> 2" if cause == "hold" else "weight 2 -> 3"
