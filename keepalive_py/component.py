@@ -47,6 +47,11 @@ class Component:
         configuration. Change nothing."""
         return ()
 
+    def substitutions(self, config: Config) -> Iterable[Problem]:
+        """Return the settings of `config` that would run in another way than they are written, with a problem
+        for each service. A reload and its preview name the new ones. Change nothing."""
+        return ()
+
     async def prepare(self, config: Config) -> None:
         """Get ready for `config` while IPVS still has the table of the previous configuration."""
 

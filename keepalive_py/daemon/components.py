@@ -89,6 +89,15 @@ class Components:
             reasons += own_reasons
         return reasons
 
+    def new_substitutions(self, before: Config | None, after: Config | None) -> list[str]:
+        """Return a warning for each setting that runs in another way in `after`, and did not in `before`."""
+        problems: list[Problem] = []
+        for component in self:
+            if after is not None and (found := list(component.substitutions(after))):
+                known = set(component.substitutions(before or Config()))
+                problems += (problem for problem in found if problem not in known)
+        return list(map(str, merged(problems)))
+
     async def prepare(self, config: Config) -> None:
         for component in self:
             await self._run_step(component.name, "prepare", component.prepare, config)

@@ -225,6 +225,14 @@ def test_what_it_cannot_do_is_refused_for_that_service_with_the_reason(chain):
         chain.connect(port=83)
 
 
+def test_a_reload_and_its_preview_name_a_new_substitute(chain):
+    chain.run(service(method="NAT"))
+    chain.daemon.config.write_text(service(method="NAT", scheduler="lc"))
+    assert "lc runs as wrr" in chain.ctl("reload", "--preview")
+    assert "lc runs as wrr" in chain.ctl("reload")
+    assert "lc runs as wrr" not in chain.ctl("reload")
+
+
 @pytest.mark.parametrize(
     ("change", "reason"),
     [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from keepalive_py.component import Component
@@ -11,7 +11,7 @@ from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
-from keepalive_py.dataplane.fullnat.source_hash import source_hash_problems
+from keepalive_py.dataplane.fullnat.source_hash import predict_source_hash_problems, source_hash_problems
 from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
@@ -76,6 +76,9 @@ class PatchedKernel(Component):
     async def follow_pools(self, change: PoolChange) -> None:
         if self._is_patched:
             self._config = change.config
+
+    def substitutions(self, config: Config) -> Iterable[Problem]:
+        return predict_source_hash_problems(config) if self._is_patched else ()
 
     def problems(self) -> Iterator[Problem]:
         for setting, value, problem in self._suspects:

@@ -6,10 +6,13 @@ That `sh` deals out its buckets in turn, hashes only the client's address, and h
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.model import Config, SchedulerFlag
-from keepalive_py.plan.desired import slots
+from keepalive_py.health.decision import decide
+from keepalive_py.health.lifecycle import start
+from keepalive_py.plan.desired import desired, slots
 from keepalive_py.plan.table import ServiceEntry, Table
 from keepalive_py.problem import Problem
 
@@ -28,6 +31,14 @@ def source_hash_problems(config: Config, table: Table) -> Iterator[Problem]:
                 continue
             for what, remedy in _differences(table[key]):
                 yield Problem("setting_substituted", what, str(key), "this is the FULLNAT kernel", remedy)
+
+
+def predict_source_hash_problems(config: Config) -> Iterator[Problem]:
+    """Yield the problems that `config` has before its first checks."""
+    hashed = (vs for vs in config.virtual_servers if vs.scheduler == "sh")
+    config = replace(config, virtual_servers=tuple(hashed))
+    services, _events = start(config, 0.0)
+    return source_hash_problems(config, desired(config, map(decide, services), sh_has_fallback=False))
 
 
 def _differences(entry: ServiceEntry) -> Iterator[tuple[str, str]]:

@@ -12,8 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -36,8 +35,7 @@ from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel_resources import FLOW_TABLE
 from keepalive_py.net import NFTABLES
 from keepalive_py.plan.desired import slots
-from keepalive_py.plan.table import ServiceKey
-from keepalive_py.problem import Problem
+from keepalive_py.problem import Problem, merged
 from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces
@@ -66,7 +64,7 @@ class NftablesOptions(Component):
         if self._is_active and config.virtual_servers:
             self._owns_flowtable = True
 
-        problems = list(_substitutions(config)) if self._is_active else []
+        problems = merged(self.substitutions(config))
         # `block` is None unless a flowtable is both configured and possible on this host.
         block = None if self._capabilities.lack(FLOWTABLE) else flowtable_of(config.extensions)
         if block is not None and session_replication_of(config.extensions) is not None:
@@ -81,6 +79,9 @@ class NftablesOptions(Component):
         failure = _flowtable_unused(evidence="", remedy="remove the block `flowtable`")
         interval = CHECK_INTERVAL if block else None
         await self._update_job.keep(partial(self._update, block, rules), failure, every=interval)
+
+    def substitutions(self, config: Config) -> Iterable[Problem]:
+        return _substitutions(config) if self._is_active else ()
 
     async def close(self, *, keep_table: bool) -> None:
         await self._update_job.end()
@@ -124,16 +125,12 @@ def _flowtable_unused(evidence: str, remedy: str, where: str = "") -> Problem:
 
 
 def _substitutions(config: Config) -> Iterator[Problem]:
-    """Yield one problem for each setting that works differently than with IPVS, with its services."""
-    services: dict[str, list[ServiceKey]] = defaultdict(list)
+    """Yield a problem for each service and setting that works differently than with IPVS."""
+    remedy = f"change the setting, or use {REMEDY}"
     for vs in config.virtual_servers:
-        service_slots = list(slots(vs, config))  # one for each service in the kernel; a group has several
+        services = [slot.service for slot in slots(vs, config)]  # a group has several
+        found = [(service.key, text) for service in services for text in substitutions(service)]
         if splits_persistence(vs, config):
-            services[SPLIT_PERSISTENCE].append(service_slots[0].service.key)
-        for slot in service_slots:
-            for text in substitutions(slot.service):
-                services[text].append(slot.service.key)
-    for text, (first, *others) in services.items():
-        where = f"{first} and {len(others)} more" if others else str(first)
-        remedy = f"change the setting, or use {REMEDY}"
-        yield Problem("setting_substituted", text, where, "the dataplane is nftables", remedy)
+            found.insert(0, (services[0].key, SPLIT_PERSISTENCE))
+        for key, text in found:
+            yield Problem("setting_substituted", text, str(key), "the dataplane is nftables", remedy)

@@ -4,7 +4,7 @@ import pytest
 from strategies import loaded
 
 from keepalive_py.config.model import SchedulerFlag
-from keepalive_py.dataplane.fullnat.source_hash import source_hash_problems
+from keepalive_py.dataplane.fullnat.source_hash import predict_source_hash_problems, source_hash_problems
 from keepalive_py.health.decision import Decision, decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.plan.apply import apply
@@ -81,6 +81,8 @@ def test_the_fullnat_kernel_gets_a_substitute_and_status_names_it(more, weights,
     assert gains_persistence(config.virtual_servers[0], pool) == (runs_as == ("rr", 300))
     problems = source_hash_problems(config, desired(config, [pool], sh_has_fallback=False))
     assert [told in problem.what for problem in problems] == ([True] if told else [])
+    predicted = predict_source_hash_problems(config)
+    assert [told in problem.what for problem in predicted] == ([True] if told and not agent else [])
 
 
 @pytest.mark.parametrize(
