@@ -42,7 +42,7 @@ def would_fight(edit: FileEdit, damage: Collection[Diagnostic], unread: Collecti
         if block.name == "vrrp_instance":
             taken = (routed.get(line.value.address, ()) for line in _routed_lines(block))
             titles = {title, *(line.key[0] for lines in taken for line in lines)}
-            misspelt = (top for top in edit.new.top if top.keyword is None and top.words[-1] == block.text)
+            misspelt = (each for each in edit.new if each.keyword is None and each.words[1:] == (block.text,))
             heirs = [*(heir for each in titles for heir in edit.new.by_key.get((each,), ())), *misspelt]
             changed = [_has_changed(edit, block, heir, errors, heir.key[0] in rivals) for heir in heirs]
             own = [
@@ -80,9 +80,12 @@ def _has_changed(edit: FileEdit, old: Line, new: Line, errors: _Errors, has_take
         return False
     was, now = _agreed_lines(edit.old, old), _agreed_lines(edit.new, new)
     names = AGREED - {"virtual_router_id"} if has_taken_number else AGREED
-    changes = (fact for fact in was.keys() ^ now.keys() if fact[0][-1] in names or fact[0][0] in names)
+    changes = (
+        fact for fact in was.keys() ^ now.keys() if fact[0] and (fact[0][-1] in names or fact[0][0] in names)
+    )
     return any(
-        errors.is_sound(now[fact]) if fact in now else not errors.explain([was[fact]]) for fact in changes
+        errors.is_sound(now[fact], new) if fact in now else not errors.explain([was[fact]])
+        for fact in changes
     )
 
 
@@ -95,7 +98,11 @@ def _agreement(config: Config, name: str) -> object:
 
 
 def _agreed_lines(outline: Outline, instance: Line) -> dict[tuple[Key, str], Line]:
-    lines = {(line.key[1:], line.text): line for line in instance.walk() if line.form is not Form.BLOCK}
+    lines = {
+        (line.key[len(instance.key) :], line.text): line
+        for line in instance.walk()
+        if line.form is not Form.BLOCK
+    }
     default = outline.by_key.get(("global_defs", "vrrp_version"), ())
     return lines | {(("global_defs", "version"), line.text): line for line in default}
 
@@ -125,10 +132,10 @@ class _Errors:
             elif not edit.lines_of(loss):  # as in a definition, or in a template's values
                 self._garbled.update(line.span.file for line in edit.old)
 
-    def is_sound(self, line: Line) -> bool:
-        """Tell whether a new line is valid, or only lies in a misspelt block, and is no stump."""
+    def is_sound(self, line: Line, instance: Line) -> bool:
+        """Tell whether a new line is valid, or only lies in an unread instance, and is no stump."""
         is_last = line.span.file in self._cut and self._last[line.span.file] is line
-        is_misplaced = len(line.key) == 2 and line.parent is not None and line.parent.keyword is None
+        is_misplaced = line.parent is instance and instance.keyword is None
         is_valid = line.is_valid or (is_misplaced and line.name in AGREED)
         return is_valid and not (is_last and line.parent is not None and not line.parent.is_closed)
 
