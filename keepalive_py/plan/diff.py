@@ -125,7 +125,28 @@ def _destination_steps(
             edits = usable if destination.weight else drained
             edits.append(EditDestination(key, destination))
     deletes = [DeleteDestination(key, endpoint) for endpoint in have if endpoint not in want]
-    return [*adds, *usable, *drained, *deletes]
+    rescales = _rescale_steps(key, have, want) if len(usable) > 1 else []
+    return [*adds, *usable, *rescales, *drained, *deletes]
+
+
+def _rescale_steps(
+    key: ServiceKey, have: dict[Endpoint, Destination], want: dict[Endpoint, Destination]
+) -> list[Step]:
+    """Return the steps that renew the hash weight of `mh`'s idle servers, if all others get a new weight.
+
+    The kernel goes on hashing with such a server's last weight, which would be out of proportion.
+    """
+    kept = [(have[endpoint], server) for endpoint, server in want.items() if endpoint in have]
+    changes = [old.weight != new.weight for old, new in kept if old.weight and new.weight]
+    if len(changes) < 2 or not all(changes):
+        return []
+    steps: list[Step] = []
+    for old, new in kept:
+        if new.hash_weight and not new.weight:
+            steps.append(EditDestination(key, replace(new, weight=new.hash_weight)))
+            if _is_same(old, new):  # otherwise its edit follows anyway
+                steps.append(EditDestination(key, new))
+    return steps
 
 
 def _is_same(one: Destination, other: Destination) -> bool:

@@ -100,3 +100,13 @@ def test_no_step_into_or_out_of_a_drain_refuses_clients(scheduler, more, has_fal
             skips = entry.service.scheduler != scheduler or (has_fallback and falls_back(entry.service))
             assert skips or len(entry.serving()) == 2, step
         assert table == want
+
+
+@pytest.mark.parametrize(
+    ("before", "edits_of_idle"), [([100, 100, 0], [1, 0]), ([100, 100, 100], [1, 0]), ([100, 1, 0], [])]
+)
+def test_an_idle_server_of_mh_follows_a_change_of_all_weights(before, edits_of_idle):
+    config = config_of("mh", weights=(1, 1, 1))
+    have, want = (desired(config, [Decision(each, has_idle_server=True)]) for each in (before, [1, 1, 0]))
+    edited = [step.destination for step in diff(want, have)]
+    assert [each.weight for each in edited if str(each.endpoint) == "10.0.0.3:80"] == edits_of_idle
