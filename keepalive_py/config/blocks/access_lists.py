@@ -35,7 +35,7 @@ EVERYBODY: Final = {
     "0.0.0.0/0": AddressRange(parse_address("0.0.0.0"), parse_address("255.255.255.255")),
     "::/0": AddressRange(parse_address("::"), parse_address("ffff:" * 7 + "ffff")),
 }
-MAPPED_RANGE: Final = re.compile(r"(?i)::ffff:(\d+(?:\.\d+){3}-[\d.]+)")
+MAPPED_RANGE: Final = re.compile(r"(?i)[0:]+:ffff:(\d+(?:\.\d+){3}-[\d.]+)")
 
 
 @dataclass(frozen=True, slots=True)

@@ -186,7 +186,7 @@ class ConfigFiles:
         self._total += Size.of(content)
         directory = join(self.directory, directory_of(path)) or "."
         origin = Origin(path, included_from)
-        is_list = content.startswith(codecs.BOM_UTF8) and self._is_in_access_list(included_from)
+        is_list = codecs.BOM_UTF8 in content and self._is_in_access_list(included_from)
         text = decode(content, origin, self._diagnostics, is_list=is_list)
         self._stack.append(OpenFile(origin, text, directory, self.include_level.checks))
 

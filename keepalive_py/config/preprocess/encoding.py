@@ -34,7 +34,9 @@ def decode(content: bytes, origin: Origin, diagnostics: Diagnostics, *, is_list:
         diagnostics.add(preprocess_diagnostics.wide_encoding(Span(origin, 1, 1, 2), encoding))
         return ""
     text = decode_text(content)
-    if text.startswith("\ufeff") and (is_list or HARMLESS_MARK.match(text)):
+    if is_list:  # a list that `cat` has joined from several files has the mark of each
+        text = text.replace("\ufeff", " ")
+    elif HARMLESS_MARK.match(text):
         text = f" {text[1:]}"  # the blank keeps the columns, by which edits find their place
     elif text.startswith("\ufeff"):
         diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))

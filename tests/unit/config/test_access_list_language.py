@@ -120,6 +120,7 @@ def entries(tmp_path, text):
         ("0:0:0:0:0:FFFF:a01:2", "10.1.0.2"),
         ("::ffff:10.1.0.0/120", "10.1.0.0-10.1.0.255"),
         ("::ffff:0:0/97", "0.0.0.0-127.255.255.255"),
+        ("0:0:0:0:0:ffff:10.1.5.2-20", "10.1.5.2-10.1.5.20"),
         ("::ffff:10.1.5.2-20", "10.1.5.2-10.1.5.20"),
         ("::ffff:10.1.0.2-10.1.0.9", "10.1.0.2-10.1.0.9"),
         ("::ffff:10.1.0.2-::ffff:10.2.0.0", "10.1.0.2-10.2.0.0"),
@@ -214,3 +215,10 @@ def test_a_list_that_is_attached_nowhere_is_a_warning(tmp_path, capsys):
     assert status == 0
     assert "no virtual server has deny_address_group b" in "".join(printed)
     assert "file:4" in "".join(printed)
+
+
+def test_lists_that_were_joined_keep_no_byte_order_mark(tmp_path):
+    parts = ("10.9.0.1\r\n", "# second\r\n10.9.0.2\r\n", "10.9.0.3\r\n")
+    (tmp_path / "part").write_bytes(b"".join(part.encode("utf-8-sig") for part in parts))
+    found = entries(tmp_path, "deny_address_group a {\ninclude part\n}\n")
+    assert found == ["10.9.0.1", "10.9.0.2", "10.9.0.3"]
