@@ -218,10 +218,16 @@ def decisions(
     return interpreter.decisions
 
 
-def matching_handles(ruleset: Ruleset, table: Table, rules: Iterable[Rule], packet: Packet) -> list[int]:
+def matching_handles(
+    simulation: Simulation, table: Table, rules: Iterable[Rule], packet: Packet
+) -> list[int]:
     """Return the handles of the rules that may match a packet, each taken alone."""
-    interpreter = _Interpreter(Simulation(ruleset), table, packet)
+    interpreter = _Interpreter(simulation, table, packet)
     return [rule.handle for rule in rules if interpreter.may_match(rule)]
+
+
+def count_client_tests(rule: Rule, packet: Packet) -> int:
+    return sum(_reads_client(*each, packet) for each in rule.expressions)
 
 
 def later_choice(ruleset: Ruleset, table: Table, chain: str, handle: int, packet: Packet) -> str:

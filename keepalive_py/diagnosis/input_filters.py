@@ -42,7 +42,7 @@ from keepalive_py.diagnosis.node_checks import PATCHED_PRIORITY, NodeChecks, dro
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.iptables_legacy import input_filters
-from keepalive_py.net import Address, Family, Protocol
+from keepalive_py.net import Family, Protocol
 from keepalive_py.problem import Problem, Severity
 
 MAX_ATTEMPTS: Final = 1000  # for one service
@@ -78,7 +78,7 @@ class InputFilters:
         self._access_policies = access_policies
         self._legacy_tables = cache(input_filters)
         self._admitted: dict[tuple[Policy, Family], list[Span]] = {}
-        self._without_bans: dict[tuple[Family, Protocol | None, Address | None], InputFilters] = {}
+        self._without_bans: dict[tuple[Family, Protocol | None], InputFilters] = {}
 
     @property
     def _ruleset(self) -> Ruleset:
@@ -86,14 +86,16 @@ class InputFilters:
 
     def restriction(self, service: Service) -> str:
         """Return the evidence that `input` restricts who may use the service, apart from bans; or ""."""
-        if not self._critical_evidence(service):
+        if self._is_accepted(service):
             return ""
-        request = _at_input(self._request(service))
-        kind = (request.family, request.protocol, request.target)
+        kind = (service.key.family, service.key.protocol)
         if kind not in self._without_bans:
-            ruleset = WithoutBans(self._ruleset, request)
+            ruleset = WithoutBans(self._ruleset, _at_input(self._request(service)))
             self._without_bans[kind] = InputFilters(self._checks, self._access_policies, ruleset)
         return self._without_bans[kind]._critical_evidence(service)
+
+    def _is_accepted(self, service: Service) -> bool:
+        return service.vs.bypass_input_filter or self._access_policies.config.global_defs.bypass_input_filter
 
     def _critical_evidence(self, service: Service) -> str:
         problems = self.bypassed(service)
@@ -101,7 +103,7 @@ class InputFilters:
 
     def bypassed(self, service: Service) -> Iterator[Problem]:
         """Yield at most one problem: that the service has clients which `input` denies, or may deny."""
-        if service.vs.bypass_input_filter or self._access_policies.config.global_defs.bypass_input_filter:
+        if self._is_accepted(service):
             return
         denial = _strongest(self._denials(service))
         if denial is None:
