@@ -2,7 +2,8 @@
 
 No lack keeps a start from running the files, and each one refuses a plain reload. A lenient reload applies a
 new script or instance that cannot run yet, as keepalived does. It refuses a lack that would take a running
-instance, check or tracker out of service while the files still name it.
+instance, check or tracker out of service while the files still name it, unless the files pass `-t` and have
+none of our keywords.
 """
 
 from __future__ import annotations
