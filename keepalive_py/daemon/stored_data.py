@@ -34,7 +34,15 @@ from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
-__all__ = ["TAKEN_VARIABLE", "Owner", "StateOwner", "StoredData", "owner_of", "state_owner_of"]
+__all__ = [
+    "TAKEN_VARIABLE",
+    "Owner",
+    "StateOwner",
+    "StoredData",
+    "owner_of",
+    "state_owner_of",
+    "taken_directory",
+]
 
 MAX_NAMED: Final = 5  # files in a problem
 OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
@@ -71,6 +79,11 @@ def state_owner_of(directory: StateDirectory) -> StateOwner | None:
         return StateOwner(typed(saved["pid_file"], str), typed(saved.get("working_directory", ""), str))
 
     return directory.load(STATE_OWNER, parse)
+
+
+def taken_directory() -> StateDirectory:
+    """Return the default directory for reading, if it was denied to this daemon. Else return an empty one."""
+    return StateDirectory(STATE_DIRECTORY if TAKEN_VARIABLE in os.environ else "", read_only=True)
 
 
 class StoredData(Component):

@@ -20,6 +20,7 @@ A `Layer` is a dataplane that wraps another one, and adds nftables rules for its
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from typing import Final
 
 from keepalive_py.component import Component
@@ -45,6 +46,7 @@ from keepalive_py.kernel_resources import (
 )
 from keepalive_py.net import IPVS, NFTABLES
 from keepalive_py.plan.steps import DeleteService
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
@@ -79,12 +81,20 @@ class Leftovers(Component):
     """The component that removes these rules and tables, whenever the kernel's ruleset has changed.
 
     `balances` is false if this daemon does no load balancing, as with --vrrp. The component then does
-    nothing, because the tables belong to another daemon.
+    nothing, because the tables belong to another daemon. `spared` are the services of a stopped daemon.
     """
 
     name = "leftovers"
 
-    def __init__(self, writer: TableWriter, reconciler: TableReconciler, *, balances: bool) -> None:
+    def __init__(
+        self,
+        writer: TableWriter,
+        reconciler: TableReconciler,
+        *,
+        balances: bool,
+        spared: Collection[ServiceKey] = (),
+    ) -> None:
+        self._spared = frozenset(spared)
         self._writer = writer
         self._condition = Condition()  # repeats the search, and reports its errors as FAILURE
         # Only IPVS and the nftables dataplane have a layer for source NAT.
@@ -125,7 +135,7 @@ class Leftovers(Component):
         if self._writer.dataplane.name != NFTABLES:
             return False
         mirror = self._writer.mirror
-        unowned = mirror.entries.keys() - mirror.owned
+        unowned = mirror.entries.keys() - mirror.owned - self._spared
         mirror.owned.update(dict.fromkeys(unowned))
         return bool(unowned)
 
@@ -165,10 +175,12 @@ class Leftovers(Component):
     async def _may_belong_to_other_daemon(self) -> bool:
         """Return whether the tables may be those of another daemon in this network namespace.
 
-        That is possible only if we have no virtual servers. Otherwise `claims` rules out a second daemon that
-        uses nftables.
+        For one that runs, that is possible only if we have no virtual servers. Otherwise `claims` rules out a
+        second daemon that uses nftables.
         """
         settings = self._config.global_defs
+        if self._spared:
+            return True
         if self._config.virtual_servers:
             return False
         if settings.instance:  # this keyword exists to run several daemons on a host

@@ -156,3 +156,18 @@ def test_a_missing_file_does_not_start_the_generation_of_other_files(box):
     status, output = box.call(f"timeout 60 {DAEMON} -n -l -f /etc/keepalived/other.conf")
     assert status not in (0, 124), output
     assert "runs instead" not in output
+
+
+def test_a_daemon_with_other_files_leaves_the_services_of_the_nftables_dataplane(box):
+    service = SERVICE.replace("protocol TCP", "protocol TCP\nlvs_method NAT")
+    box.write(CONFIG, service)
+    box.write("/run/other.conf", service.replace("192.0.2.10", "192.0.2.20"))
+    start(box, "--dataplane nftables -I")
+    box.wait(f"{CTL} table | grep -F 192.0.2.10:80")
+    stop(box)
+    start(box, "--dataplane nftables -f /run/other.conf")
+    box.wait(f"{CTL} table | grep -F 192.0.2.20:80")
+    box.run(f"{CTL} reload")
+    stop(box)
+    table = box.run(f"{CTL} table")
+    assert ("192.0.2.10:80" in table, "192.0.2.20:80" in table) == (True, False)

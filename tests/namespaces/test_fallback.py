@@ -134,3 +134,10 @@ def test_a_service_that_last_ran_on_ipvs_is_closed(chain):
     record.write_text(json.dumps({**json.loads(record.read_text()), "services": []}))  # as with IPVS
     boot(chain)
     assert not is_served(chain)
+
+
+def test_a_start_closes_a_removed_service_that_the_files_bring_back(chain):
+    chain.run(WEB, OTHER)
+    chain.run(OTHER)
+    boot(chain)
+    assert (is_served(chain, 81), is_served(chain)) == (True, False)

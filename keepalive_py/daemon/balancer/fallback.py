@@ -9,6 +9,7 @@ clients. A ban of addresses on all ports closes nothing. Neither does any rule c
 nftables, also if it was removed since, because a rollback must be able to bring it back. The diagnosis
 reports both as `filter_bypassed`. The state directory has a record of these services, so that a boot does not
 close them either. A reload that would close a service, or bring one back past such a rule, is refused.
+A start cannot ask, so to it a removed service that the files bring back is new.
 """
 
 from __future__ import annotations
@@ -53,11 +54,17 @@ FAILURE: Final = Problem("diagnosis_failed", "cannot examine the firewall of thi
 
 
 class FallbackGuard(Component):
-    """The component that withholds such services. `is_automatic`: no option has chosen the dataplane."""
+    """The component that withholds such services. `is_automatic`: no option has chosen the dataplane.
+
+    `started` is the configuration with which the process has started, unless that is a saved generation.
+    """
 
     name = "fallback"
 
-    def __init__(self, writer: TableWriter, state: StateDirectory, *, is_automatic: bool) -> None:
+    def __init__(
+        self, writer: TableWriter, state: StateDirectory, *, is_automatic: bool, started: Config
+    ) -> None:
+        self._started = _names(started) if is_automatic and writer.dataplane.name == NFTABLES else set()
         self._writer = writer
         self._state = state
         self._dataplane = writer.dataplane.name
@@ -75,11 +82,12 @@ class FallbackGuard(Component):
     async def review_reload(self, config: Config) -> list[Reason]:
         if not self._is_fallback:
             return []
-        running = _names(self._config) & (self._opened or set())
+        opened = await self._opened_services()
+        running = _names(self._config) & opened
         added = _with_servers(config) - running - set(map(str, self._closed))
         reasons = []
         for key, evidence in (await _find_restricted(config, added)).items():
-            if str(key) in (self._opened or ()):
+            if str(key) in opened:
                 text = f"{key} would serve clients that the firewall denies: {evidence}"
                 reasons.append(Reason(ReasonKind.BEHAVES_DIFFERENTLY, text))
             else:
@@ -92,10 +100,7 @@ class FallbackGuard(Component):
         await self._condition.pause()
         self._config = config
         if self._is_fallback:
-            if self._opened is None:
-                self._opened = await asyncio.to_thread(self._recall)
-                table = self._writer.mirror.present
-                self._opened.update(str(key) for key, entry in table.items() if entry.destinations)
+            await self._opened_services()
             self._set_closed(self._closed | await self._find_closed())
 
     async def configure(self, config: Config) -> None:
@@ -118,11 +123,18 @@ class FallbackGuard(Component):
     def _gains_service(self, change: PoolChange) -> bool:
         return self._dataplane == NFTABLES and not _with_servers(change.after) <= (self._opened or set())
 
+    async def _opened_services(self) -> set[str]:
+        if self._opened is None:
+            self._opened = await asyncio.to_thread(self._recall)
+            table = self._writer.mirror.present
+            self._opened.update(str(key) for key, entry in table.items() if entry.destinations)
+        return self._opened
+
     def _recall(self) -> set[str]:
         """Return the services that last ran on nftables. Blocks."""
         self._saved = self._state.load(FILE, _parse_record)
         if self._saved is not None:
-            self._removed = self._saved["removed"]
+            self._removed = [name for name in self._saved["removed"] if name not in self._started]
             return {*self._saved["services"], *self._removed}
         # 0.10.0 did not record its dataplane, so its services may have run on nftables.
         last = Generations(self._state).newest()
