@@ -12,6 +12,8 @@ from typing import Any, Literal, NoReturn, TypedDict, cast
 
 from keepalive_py.config import model
 from keepalive_py.config.language.diagnostics import Span
+from keepalive_py.config.schema.declarations import keywords_of
+from keepalive_py.config.schema.value_types import Block
 from keepalive_py.config.tools.json_schema import own_settings
 from keepalive_py.health.messages.names import rs_name, vs_label
 
@@ -104,8 +106,8 @@ class _Settings(Mapping[str, Any]):
         self._block = block
 
     @cached_property
-    def _values(self) -> dict[str, Any]:
-        return {keyword: _frozen(value) for keyword, value in own_settings(self._block).items()}
+    def _values(self) -> _ReadOnlyDict:
+        return _frozen_block(own_settings(self._block), type(self._block))
 
     def __getitem__(self, keyword: str) -> Any:
         return self._values[keyword]
@@ -120,11 +122,27 @@ class _Settings(Mapping[str, Any]):
         return repr(self._values)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _ReadOnlyDict, (self._values,)
+        return self._values.__reduce__()
 
 
 class _ReadOnlyDict(dict[str, Any]):
-    """Unlike a `MappingProxyType`, this can be copied, pickled and converted to JSON."""
+    """Unlike a `MappingProxyType`, this can be copied, pickled and converted to JSON.
+
+    `spellings` has values under the other names of their keywords. They can be looked up, but are not listed.
+    """
+
+    def __init__(self, values: Any = (), spellings: Mapping[str, Any] | None = None) -> None:
+        super().__init__(values)
+        self._spellings = spellings or {}
+
+    def __missing__(self, keyword: str) -> Any:
+        return self._spellings[keyword]
+
+    def __contains__(self, keyword: object) -> bool:
+        return super().__contains__(keyword) or keyword in self._spellings
+
+    def get(self, keyword: str, default: Any = None) -> Any:
+        return self[keyword] if keyword in self else default  # noqa: SIM401
 
     def _refuse(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise TypeError("settings are read-only: change the files with an `Editor`")
@@ -132,15 +150,33 @@ class _ReadOnlyDict(dict[str, Any]):
     __setitem__ = __delitem__ = __ior__ = clear = pop = popitem = setdefault = update = _refuse
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return _ReadOnlyDict, (dict(self),)
+        return _ReadOnlyDict, (dict(self), self._spellings)
 
 
-def _frozen(value: Any) -> Any:
-    """Return a read-only copy of a JSON value."""
+def _frozen_block(values: dict[str, Any], block: type) -> _ReadOnlyDict:
+    """Return a read-only copy of the values of a block of this class."""
+    keywords = keywords_of(block)
+    inner = {each.name: each.kind.block for each in keywords if isinstance(each.kind, Block)}
+    frozen = {name: _frozen(value, inner.get(name)) for name, value in values.items()}
+    spellings = {
+        alias: frozen[each.name] for each in keywords if each.name in frozen for alias in each.aliases
+    }
+    for each in keywords:
+        if each.deprecated in frozen:  # that is the name of the keyword which replaces it
+            spellings[each.name] = frozen[each.deprecated]
+        elif (each.name, each.into) == ("fall", "retry") and "retry" in frozen:
+            spellings["fall"] = frozen["retry"] + 1
+    return _ReadOnlyDict(frozen, spellings)
+
+
+def _frozen(value: Any, block: type | None = None) -> Any:
+    """Return a read-only copy of a JSON value. `block` is the class of the blocks that it describes."""
+    if isinstance(value, dict) and block is not None:
+        return _frozen_block(value, block)
     if isinstance(value, dict):
         return _ReadOnlyDict({key: _frozen(item) for key, item in value.items()})
     if isinstance(value, list):
-        return tuple(map(_frozen, value))
+        return tuple(_frozen(item, block) for item in value)
     return value
 
 

@@ -92,7 +92,8 @@ class Configuration:
     `config_ids` are the nodes that `@ID` lines name.
 
     Each value in the `settings` of a block is as `Editor.set` takes it. A keyword that has no value is
-    missing. Secrets are hidden, and `set` refuses their placeholder.
+    missing. Secrets are hidden, and `set` refuses their placeholder. A keyword is listed under one name, and
+    found under each that a file may use, such as `lvs_method` for `lb_kind`.
 
     A pickled `Configuration` lacks the secrets too, so `diff`, `lint` and the checks need one from `load`.
     """

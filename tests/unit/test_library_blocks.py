@@ -171,3 +171,20 @@ def test_a_lookup_costs_the_same_among_many_services(tmp_path):
             config.virtual_server("192.0.2.2:80")
         calls.append(work.count)
     assert calls[0] == calls[1]
+
+
+def test_a_setting_is_found_by_each_spelling_and_listed_by_one(tmp_path):
+    file = tmp_path / "keepalived.conf"
+    file.write_text(
+        "virtual_server 192.0.2.10 80 {\nprotocol TCP\nlvs_method DR\nlvs_sched wrr\n"
+        "real_server 10.0.0.1 80 {\nHTTP_GET {\nfall 3\nurl {\npath /\n}\n}\n}\n}\n"
+    )
+    (service,) = load(file).virtual_servers
+    for settings in (service.settings, pickle.loads(pickle.dumps(service.settings))):  # noqa: S301
+        assert settings["lvs_method"] == settings["lb_kind"] == "DR"
+        assert settings.get("lvs_sched") == "wrr"
+        assert "lvs_method" in settings
+        assert "lvs_method" not in list(settings)
+        assert settings.get("lvs_methods") is None
+    check = service.real_servers[0].checks[0].settings
+    assert (check["fall"], check["retry"], check["nb_get_retry"]) == (3, 2, 2)
