@@ -61,6 +61,7 @@ nav:
       - Try a change on one node: trials.md
       - Deployment: deployment.md
       - Testing: testing.md
+      - Testing several nodes: testing-nodes.md
       - Edits and CI: editing.md
       - Python library: library.md
       - Running the daemon: operations.md

@@ -16,6 +16,7 @@ import contextlib
 import os
 import subprocess
 import sys
+from collections.abc import Callable
 from typing import Final
 
 from keepalive_py.announcer.status_file import Stop
@@ -32,6 +33,8 @@ __all__ = ["RESTART_TIME", "has_left_addresses", "lower_left", "start_withdrawal
 RESTART_TIME: Final = 10.0  # s
 UNIT: Final = "keepalive-py-withdraw.service"
 SYSTEMCTL_TIMEOUT: Final = 5.0  # s
+
+OpenKernel = Callable[[], Rtnetlink]
 
 
 def start_withdrawal(state_directory: str, *, under_systemd: bool) -> None:
@@ -76,7 +79,7 @@ def has_left_addresses(state_directory: str) -> bool:
         return bool(placement.found())
 
 
-def lower_left(state_directory: str, stop: Stop) -> Outcome:
+def lower_left(state_directory: str, stop: Stop, open_kernel: OpenKernel = Rtnetlink) -> Outcome:
     """Move the announced addresses to the drain interface. The local routes stay, as in a drain.
 
     Blocks. Raises KeepaliveError, OSError.
@@ -85,7 +88,7 @@ def lower_left(state_directory: str, stop: Stop) -> Outcome:
     ownership.load()
     # Each interface is a position of its own, so that the addresses on the others stay where they are.
     names = (stop.interface, stop.drain_interface, *ownership.interfaces())
-    with contextlib.closing(Rtnetlink()) as kernel:
+    with contextlib.closing(open_kernel()) as kernel:
         placement = AddressPlacement(
             kernel,
             ownership,
@@ -102,7 +105,7 @@ def lower_left(state_directory: str, stop: Stop) -> Outcome:
         return placement.place(wanted)
 
 
-def withdraw_left(state_directory: str) -> tuple[Outcome, bool]:
+def withdraw_left(state_directory: str, open_kernel: OpenKernel = Rtnetlink) -> tuple[Outcome, bool]:
     """Remove the addresses that the announcer has recorded as its own, and withdraw the local routes.
 
     Returns what became of the addresses, and whether there were local routes. Blocks. Raises KeepaliveError,
@@ -110,7 +113,7 @@ def withdraw_left(state_directory: str) -> tuple[Outcome, bool]:
     """
     ownership = Ownership(state_directory)
     ownership.load()
-    with contextlib.closing(Rtnetlink()) as kernel:
+    with contextlib.closing(open_kernel()) as kernel:
         # Placing the empty set removes every owned address, including those that were adopted from the host.
         placement = AddressPlacement[Position](kernel, ownership, {})
         placement.adoptable = ownership.adopted

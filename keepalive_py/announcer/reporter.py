@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections import Counter, deque
 from collections.abc import Iterator
 from typing import Any, Final
@@ -11,7 +10,7 @@ from typing import Any, Final
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.log import LogOnce
 
@@ -41,7 +40,7 @@ class Reporter:
             log.info(text, kind=kind, **words, **address)
         self._event_counts[kind] += 1
         self._event_log.record(kind, text, **words)
-        self.latest.append({"at": round(time.time(), 3), "kind": kind, "text": text})
+        self.latest.append({"at": round(clocks.now(), 3), "kind": kind, "text": text})
 
     def warn_once(self, problem: str, text: str, **fields: object) -> None:
         """Log a warning about a problem of the kind `problem`, unless the same text was logged before."""

@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Collection, Iterator
 from dataclasses import asdict, replace
 from typing import Any, Final
@@ -49,7 +48,7 @@ from keepalive_py.net import Address
 from keepalive_py.node.addresses import Export, ExportState
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, merged
-from keepalive_py.system import disk, log, stored_files
+from keepalive_py.system import clocks, disk, log, stored_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 MAX_EVALUATION_INTERVAL: Final = 1.0  # seconds
@@ -256,7 +255,7 @@ class AnnouncerTask:
             await self.withdraw_except(())
         elif self.block.on_stop is OnStop.AS_TABLE and self.vips.any_visible(self.vips.policies):
             lowered_on = self.block.drain_interface if self.routing.settings.lowers_preference else ""
-            self._stop = Stop(time.time(), self.block.interface, lowered_on, self._delete_before_add)
+            self._stop = Stop(clocks.now(), self.block.interface, lowered_on, self._delete_before_add)
         before = self.vips.announcement
         self.vips.stop(keep_table=keep_table)  # may take the local routes out of the announcement
         if before.has_local_routes and not self.vips.announcement.has_local_routes:
@@ -342,7 +341,7 @@ class AnnouncerTask:
             "new_services": self.vips.new_services.as_json(),
             "local_routes": self._local_rows(),
             "uplinks": self.uplinks.status(),
-            "drains": {name: asdict(drain) for name, drain in self.drains.active(time.time()).items()},
+            "drains": {name: asdict(drain) for name, drain in self.drains.active(clocks.now()).items()},
             **self.routing.status(),
             "events": list(self.reporter.latest),
         }
@@ -357,7 +356,7 @@ class AnnouncerTask:
                 write.result()
         if self.status != self._written_status or has_failed:
             self._written_status = self.status
-            content = {**self.status, "written_at": time.time()}
+            content = {**self.status, "written_at": clocks.now()}
             self._status_write = stored_files.start_save(self.block.state_directory, STATUS_FILE, content)
         if self._status_write is not None:
             await self._status_write.wait_async(disk.MOMENT if running else disk.STALL_TIME)

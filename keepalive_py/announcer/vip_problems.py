@@ -15,6 +15,7 @@ from keepalive_py.announcer.policy import VipPolicy, VipState
 from keepalive_py.health.eligibility import Eligibility, EligibilityReason, Tristate
 from keepalive_py.net import Address
 from keepalive_py.problem import Problem
+from keepalive_py.system import clocks
 
 DAMPING_REMEDY: Final = "wait, or set `damping_half_life 0` and reload"
 
@@ -60,5 +61,5 @@ def damping_text(policy: VipPolicy, now: float) -> str:
     if policy.state not in (VipState.NOT_ANNOUNCED, VipState.LAST_RESORT) or not policy.is_damped(now):
         return ""
     return time.strftime(
-        "damped until %H:%M:%S", time.localtime(time.time() + policy.damped_until(now) - now)
+        "damped until %H:%M:%S", time.localtime(clocks.now() + policy.damped_until(now) - now)
     )

@@ -20,7 +20,6 @@ and must have no *blocker*: a reason why this node cannot forward its traffic.
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, Final
@@ -54,7 +53,7 @@ from keepalive_py.node.drains import Drain
 from keepalive_py.plan.desired import local_addresses
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 
 # The reasons for ineligibility that mean a lack of working real servers. TABLE is among them because
 # overrides can remove all servers from the table while the quorum is still met.
@@ -240,7 +239,7 @@ class VipStates:
 
     def withdraw(self, addresses: Iterable[Address]) -> None:
         """Drain these addresses, and keep them withdrawn until the next configuration."""
-        drain = Drain(by="keepalive-py", reason="stop or reload", created_at=time.time())
+        drain = Drain(by="keepalive-py", reason="stop or reload", created_at=clocks.now())
         self._removal_drains.update(dict.fromkeys(addresses, drain))
 
     def stop(self, *, keep_table: bool) -> None:
@@ -292,7 +291,7 @@ class VipStates:
             is_up is not Tristate.NO for is_up in uplinks.values()
         )
         module_states = modules(self._block.modules, self._source.module_status)
-        drains = self._node.drains.active(time.time())
+        drains = self._node.drains.active(clocks.now())
         # The inputs that all addresses share. If any of them has changed, all addresses are evaluated.
         shared = (
             dict(uplinks),
@@ -422,7 +421,7 @@ class VipStates:
         return [service for name, service in named if name not in left_out]
 
     def _drain_of(self, address: Address) -> Drain | None:
-        return self._removal_drains.get(address) or self._node.drains.of(address, time.time())
+        return self._removal_drains.get(address) or self._node.drains.of(address, clocks.now())
 
     def _log_change(
         self, address: Address, before: VipState, result: Eligibility, drain: Drain | None

@@ -22,11 +22,18 @@ from keepalive_py.client.api import (
     with_query,
     without_none,
 )
+from keepalive_py.system import waits
 
 SOCKET_HINT: Final = (
     f"name another socket with --control or ${VARIABLE}"
     "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
 )
+
+
+class _Socket(socket.socket):
+    def recv_into(self, *arguments: Any, **options: Any) -> int:
+        waits.before_read(self)
+        return super().recv_into(*arguments, **options)
 
 
 class UnixConnection(http.client.HTTPConnection):
@@ -37,7 +44,7 @@ class UnixConnection(http.client.HTTPConnection):
         self.path = path
 
     def connect(self) -> None:
-        self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+        self.sock = _Socket(socket.AF_UNIX, socket.SOCK_STREAM)
         # While the daemon's backlog is full, a socket with Python's timeout (which is non-blocking) fails at
         # once. So connect in blocking mode, and let the kernel limit the wait through SO_SNDTIMEO.
         seconds = math.ceil(self.timeout or 0)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import shlex
-import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py.client.api import default_socket
 from keepalive_py.client.formats import format_duration
+from keepalive_py.system import clocks
 
 MAX_LINES: Final = 10  # of one kind
 OVERRIDE_STATES: Final = {"drain": "drained", "disable": "disabled", "weight": "weight set"}
@@ -187,4 +187,4 @@ def override_action(override: Row) -> str:
 
 def seconds_left(override: Row) -> float | None:
     """Return the time until the override ends, None if it has no end."""
-    return max(0.0, override["expires_at"] - time.time()) if override["expires_at"] else None
+    return max(0.0, override["expires_at"] - clocks.now()) if override["expires_at"] else None

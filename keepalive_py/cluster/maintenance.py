@@ -19,7 +19,7 @@ from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.node.drains import Drain
 from keepalive_py.printable import printable
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.stored import Format, Json
 
 __all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage", "lock_unknown"]
@@ -197,7 +197,7 @@ def lock_unknown(error: EtcdError) -> ApiError:
 
 
 def _active(outage: Outage | None) -> Outage | None:
-    return outage if outage is not None and outage.is_active(time.time()) else None
+    return outage if outage is not None and outage.is_active(clocks.now()) else None
 
 
 def encode(outage: Outage) -> str:

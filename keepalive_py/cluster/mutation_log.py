@@ -36,7 +36,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple, Protocol
@@ -55,7 +54,7 @@ from keepalive_py.cluster.etcd import (
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.position import REPAIR_KEY
 from keepalive_py.cluster.write_failures import WriteFailures
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed
 
@@ -130,7 +129,7 @@ class MutationLog:
 
     def remember(self, name: str, value: str) -> None:
         """Add a mutation for a value that an earlier release has saved without one, unless one is known."""
-        self.known.setdefault(name, successor(None, value, times_of(value).created_at, time.time()))
+        self.known.setdefault(name, successor(None, value, times_of(value).created_at, clocks.now()))
 
     def remember_deletion(self, name: str, items: Mapping[str, Item], seen_at: float) -> None:
         """Add the deletion of a key that a restored backup has without a record.
@@ -142,7 +141,7 @@ class MutationLog:
         created_at = times_of(items[name].value).created_at
         if RECORDS + name not in items and 0 < created_at < seen_at:
             # Step 1 ranks the deletion just above the write that created the key.
-            self.known.setdefault(name, Mutation(time=created_at, step=1, value=None, noted_at=time.time()))
+            self.known.setdefault(name, Mutation(time=created_at, step=1, value=None, noted_at=clocks.now()))
 
     # ------------------------------------------------------------ from etcd
 
@@ -158,7 +157,7 @@ class MutationLog:
                 self._seen_at.pop(key, None)
             else:
                 self._watched_items[key] = Item(item.value, item.revision)
-                self._seen_at[key] = time.time()
+                self._seen_at[key] = clocks.now()
         names = {key.removeprefix(RECORDS) for key in items}
         if is_complete or HORIZON in names:
             names |= {*self.known, *self._reader_values}
@@ -177,7 +176,7 @@ class MutationLog:
         key = items.get(name, ABSENT)
         record = items.get(RECORDS + name, ABSENT)
         mutation = self.keys.read(name, record.value)  # also updates `keys.unreadable` for this name
-        now = time.time()
+        now = clocks.now()
         if name in self.keys.unreadable:  # apply the key as it is, and write nothing
             return Decision(Mutation(time=0.0, step=0, value=key.value), self.known.get(name), Action.NONE)
         # Other programs write only the key, which is then newer than its record.
@@ -287,7 +286,7 @@ class MutationLog:
             # that they do not write their own state back.
             writes = [
                 *await self._key_and_record_writes(name, mutation),
-                Write(REPAIR_KEY, f"{self._node} {time.time():.3f}"),
+                Write(REPAIR_KEY, f"{self._node} {clocks.now():.3f}"),
             ]
             if await self._client.commit(expected, writes):
                 log.event(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
@@ -314,7 +313,7 @@ class MutationLog:
         lease = NO_LEASE
         expires_at = times_of(mutation.value).expires_at
         if expires_at:
-            lease = await self._client.grant_lease(expires_at - time.time() + LEASE_SLACK)
+            lease = await self._client.grant_lease(expires_at - clocks.now() + LEASE_SLACK)
         return [Write(name, mutation.value, lease), _record_write(name, mutation)]
 
     async def _get_key_and_record(self, name: str) -> dict[str, Item]:
@@ -367,7 +366,7 @@ class MutationLog:
             change = choose(present.value if present else None)
             if change is None:
                 return None
-            attempted = successor(present, change.value, change.at, round(time.time(), 3), change.by)
+            attempted = successor(present, change.value, change.at, round(clocks.now(), 3), change.by)
             try:
                 writes = [*await self._key_and_record_writes(name, attempted), *change.also]
                 unchanged = await precondition() if precondition else ()

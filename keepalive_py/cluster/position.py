@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from typing import Any, Final
 
 from keepalive_py.cluster.etcd import Snapshot
+from keepalive_py.system import clocks
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 
@@ -75,4 +75,4 @@ class Position:
 
     def advance(self, revision: int) -> None:
         self.revision = revision
-        self.seen_at = time.time()
+        self.seen_at = clocks.now()

@@ -25,7 +25,6 @@ import asyncio
 import contextlib
 import json
 import re
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import Final, cast
@@ -42,7 +41,7 @@ from keepalive_py.net import Endpoint, parse_endpoint
 from keepalive_py.pools.expiries import ExpiredServers, Health, Limit, settle
 from keepalive_py.problem import Problem
 from keepalive_py.sources.registered import PoolTexts
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.saved_pools import write_texts
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable
@@ -287,7 +286,7 @@ class Registrations:
     def _settle_pool(self, pool: str, expired: Mapping[str, Health], pool_size: int) -> None:
         """Remove those `expired` servers of one pool that `settle` lets go, and log the newly kept ones."""
         before = self.expiries.get(pool, ExpiredServers())
-        self.expiries[pool], leaving = settle(before, expired, pool_size, self._limit, time.time())
+        self.expiries[pool], leaving = settle(before, expired, pool_size, self._limit, clocks.now())
         for name in leaving:
             del self.servers[name]
             self._missing.discard(name)

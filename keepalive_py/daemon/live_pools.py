@@ -28,7 +28,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import ClassVar, Final
 
@@ -70,7 +69,7 @@ from keepalive_py.pools.saved import (
 )
 from keepalive_py.pools.server_health import failures_of
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
@@ -140,7 +139,7 @@ class LivePools(Component):
         self._is_unsaved = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []  # the two loops; empty if there has never been a pool
         # Unix time minus the event loop's time, measured once.
-        self._clock_offset = time.time() - asyncio.get_running_loop().time()
+        self._clock_offset = clocks.now() - asyncio.get_running_loop().time()
 
     def _now(self) -> float:
         """Return Unix time, so that saved times mean the same to the next process, but without the jumps of

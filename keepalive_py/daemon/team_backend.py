@@ -12,7 +12,6 @@ route has no scope, or if the test has no request for a route about services.
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -33,6 +32,7 @@ from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.node.component import Node
 from keepalive_py.plan.selection import Selector
+from keepalive_py.system import clocks
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["TeamBackend"]
@@ -114,7 +114,7 @@ class TeamBackend:
             request.get("service", ""), request.get("server", ""), request.get("state", "")
         )
         context = await self._backend.read_context(selector)
-        head: Json = {"at": round(time.time(), 3)}
+        head: Json = {"at": round(clocks.now(), 3)}
         if resource == "overview":
             head |= {"summary": self.status(), "announcer": None, "vrrp": NO_VRRP, "cluster": None}
         return await encode_rows(head, resource, ROWS[resource](context, selector))

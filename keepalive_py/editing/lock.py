@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import fcntl
 import os
-import time
 from typing import Final
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.editing.errors import EditError
 from keepalive_py.editing.storage import real_path
+from keepalive_py.system import waits
 
 __all__ = ["EditLock"]
 
@@ -62,16 +62,16 @@ def _acquire(directory: str) -> int | None:
 
 
 def _wait_for(descriptor: int, directory: str) -> None:
-    deadline = time.monotonic() + TIMEOUT
+    deadline = waits.monotonic() + TIMEOUT
     while True:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            if time.monotonic() >= deadline:
+            if waits.monotonic() >= deadline:
                 raise EditError(
                     f"other edits have locked {directory} for {TIMEOUT:g} s, so no file has changed: "
                     "try again when they have ended; `lslocks` shows the process"
                 ) from None
-            time.sleep(POLL_INTERVAL)
+            waits.sleep(POLL_INTERVAL)
         else:
             return

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import time
 from collections.abc import AsyncGenerator, Mapping
 from dataclasses import dataclass, field
 from types import TracebackType
@@ -14,6 +13,7 @@ from keepalive_py.client.api import NotAnswered, with_query
 from keepalive_py.client.connection import Connection
 from keepalive_py.config import event_kinds
 from keepalive_py.config.language.spelling import nearest
+from keepalive_py.system import clocks
 
 if TYPE_CHECKING:
     from aiohttp import StreamReader
@@ -149,5 +149,5 @@ def _event_in(data: Mapping[str, Any]) -> Event:
     if "kind" in data:
         return event_from(data)
     return event_from(
-        {"at": time.time(), "kind": "lost", "text": f"{data['missed']} events were missed", **data}
+        {"at": clocks.now(), "kind": "lost", "text": f"{data['missed']} events were missed", **data}
     )

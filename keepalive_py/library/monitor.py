@@ -26,6 +26,7 @@ from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.probing import Engine
 from keepalive_py.probing.subscriptions import Probes
 from keepalive_py.python_checks.workers import Workers
+from keepalive_py.system import clocks
 from keepalive_py.track_file.component import FileChecks
 
 __all__ = ["Monitor", "unknown_event"]
@@ -112,7 +113,7 @@ class Monitor:
     def _publish(self, events: Iterable[health.Event]) -> None:
         for event in events:
             if not isinstance(event, health.CheckReported):  # it only triggers a mail
-                self._emit(event_from(render(event, time.time())))
+                self._emit(event_from(render(event, clocks.now())))
 
 
 def unknown_event(row: Row) -> Event:
@@ -121,5 +122,5 @@ def unknown_event(row: Row) -> Event:
     text = f"{row['kind']} of {row['server']} cannot run: {row['detail']}"
     names = {"service": row["service"], "server": row["server"], "check": row["kind"]}
     return event_from(
-        {"at": time.time(), "kind": "check_unknown", "reason": row["reason"], "text": text, **names}
+        {"at": clocks.now(), "kind": "check_unknown", "reason": row["reason"], "text": text, **names}
     )

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import ClassVar, Final, NamedTuple
 
@@ -28,7 +27,7 @@ from keepalive_py.net import KERNEL_DATAPLANES, Address
 from keepalive_py.node.addresses import AddressState, Export, ExportState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
-from keepalive_py.system import disk, log
+from keepalive_py.system import clocks, disk, log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
@@ -148,7 +147,7 @@ class BoundAddresses(Component):
     def addresses(self) -> Iterator[HeldAddress]:
         if not self.is_active:
             return
-        now = time.time()
+        now = clocks.now()
         for address in dict.fromkeys(
             address for address, _ in self._bindings_without_vrrp(self._services_to_bind)
         ):

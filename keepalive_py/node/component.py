@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, cast
 
@@ -13,7 +12,7 @@ from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressHolder, AddressState, Fitness, HeldAddress
 from keepalive_py.node.drains import Drains
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.state_directory import StateDirectory
 
 if TYPE_CHECKING:
@@ -68,7 +67,7 @@ class Node(Component):
 
     def staying_addresses(self) -> list[HeldAddress]:
         """Return those on which other nodes can count: they are neither drained nor about to be."""
-        now = time.time()
+        now = clocks.now()
         leaving = {address for addresses in self._leaving for address in addresses}
         return [
             vip
@@ -114,7 +113,7 @@ class Node(Component):
 
     def drain_of(self, addresses: Collection[Address]) -> str:
         """Describe the drain of the whole node or of one of these addresses; "" if there is none."""
-        now = time.time()
+        now = clocks.now()
         drains = (self.drains.of(name, now) for name in (None, *addresses))  # None: the whole node
         return next((str(drain) for drain in drains if drain is not None), "")
 

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from functools import partial
@@ -29,7 +28,7 @@ from typing import Any, Final
 
 from keepalive_py.health.actors import end_of, last_expiry
 from keepalive_py.net import Address
-from keepalive_py.system import disk
+from keepalive_py.system import clocks, disk
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
 from keepalive_py.system.tasks import cancel_and_wait, start_loop, start_task
@@ -215,7 +214,7 @@ class Drains:
     async def _save_and_expire(self) -> None:
         """Save changes and end drains in time, until neither is left to do."""
         while True:
-            active = {name: self.all_of(name, time.time()) for name in self._by_name}
+            active = {name: self.all_of(name, clocks.now()) for name in self._by_name}
             if active != self._by_name:
                 self._replace_all(active)
             await self.save()

@@ -47,6 +47,7 @@ __all__ = [
     "call",
     "flush",
     "is_in_event_loop",
+    "is_inline",
     "run",
     "run_reader",
     "start",
@@ -68,6 +69,9 @@ INITIAL_AGE: Final = -STEP
 LINGER_TIME: Final = 5.0
 NO_FILE: Final = ""  # the path of a job while it only computes
 MAX_WAITERS: Final = 64  # coroutines in `run`; each has a thread for up to STALL_TIME
+
+# The test kit sets this in virtual time, where the order of events must not depend on the speed of threads.
+is_inline: Final = contextvars.ContextVar("is_inline", default=False)
 
 
 class DiskStalled(OSError):
@@ -108,6 +112,9 @@ def start(
             job = Job(path_queue, object() if key is None else key, path, work)
         path_queue.waiting[job.key] = job
         path_queue.has_jobs.notify()
+    if needs_thread and is_inline.get():
+        path_queue.serve()
+        return job
     if needs_thread and not _start_thread(lambda: path_queue.serve(lingers=lingers), "disk"):
         path_queue.serve()  # no thread can be created: block instead, since the disk most likely answers
     _watchdog.wake()

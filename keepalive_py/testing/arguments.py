@@ -26,6 +26,7 @@ class _CommonArguments(TypedDict, total=False):
     clock: VirtualClock | None
     directory: Path | None
     options: Options | None
+    packaged: bool
     strict: bool
     backends: BackendChoice | Mapping[str, BackendChoice] | None
     mock_scripts: bool | None

@@ -22,10 +22,12 @@ from __future__ import annotations
 
 import asyncio
 import heapq
+import math
 import time
 from collections.abc import Awaitable, Callable, Hashable, Iterable
 from typing import Any, Final, TypeVar
 
+from keepalive_py.system import clocks
 from keepalive_py.testing.loops import require_loop
 from keepalive_py.testing.standstill import Standstill
 from keepalive_py.testing.threads import Threads
@@ -56,7 +58,10 @@ class VirtualClock:
     Before it moves on, the clock waits for real work: up to 30 s for `asyncio.to_thread`, and up to a second
     for a MISC_CHECK, for the reply to a check, mail or webhook, and for a thread that the test itself has
     left running. It does not wait for an application that asks another process, such as a database: test that
-    in real time. It does not control times of day, such as the end of a drain with a duration.
+    in real time.
+
+    The daemon's time of day follows the clock, so a drain with a duration ends in virtual time. The module
+    `time` stays as it is.
     """
 
     def __init__(self) -> None:
@@ -72,6 +77,7 @@ class VirtualClock:
         self._abandoned_work: set[Hashable] = set()  # work in progress that is no longer waited for
         self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []  # a heap, by time and `_timer_count`
         self._timer_count = 0
+        self._followers: list[asyncio.Event] | None = None  # a list while a task is in `_run_callbacks`
         self._real_call_at: Callable[..., asyncio.TimerHandle] = loop.call_at
         self._threads = Threads.of(loop)
         # A daemon's calls of `run_in_executor` now run at once and without a thread, so that their order is
@@ -82,6 +88,7 @@ class VirtualClock:
         loop.time = _VirtualTime(self)
         loop.call_at = self._record_timer
         self._standstill = Standstill(loop, lambda: bool(self._threads.pending))
+        clocks.use(_VirtualClocks(self))
 
     async def aclose(self) -> None:
         """Stop the daemons on this clock while it still runs, then close it."""
@@ -99,6 +106,7 @@ class VirtualClock:
         """Give the loop its own time back."""
         if not self.is_closed:
             del self.loop.time, self.loop.call_at
+            clocks.use(time)
             self._standstill.close()
             self._threads.is_inline = False
             self._move_timers(self.loop.time() - self.now)
@@ -127,7 +135,7 @@ class VirtualClock:
         while not condition():
             due = self.next_due()
             if due is None or due > end:
-                self.now = end
+                self.now = max(self.now, end)  # another task may have advanced further
                 await self.settle()
                 return condition()
             self.now = due
@@ -181,6 +189,26 @@ class VirtualClock:
         return work - self._abandoned_work
 
     async def _run_callbacks(self) -> None:
+        """Return when the loop is idle. Two tasks that did so together would keep each other busy for ever,
+        so a second one follows: the first wakes it, and then waits for its further work too."""
+        if self._followers is not None:
+            is_idle = asyncio.Event()
+            self._followers.append(is_idle)
+            await is_idle.wait()
+            return
+        followers: list[asyncio.Event] = []
+        self._followers = followers
+        try:
+            await self._wait_idle()
+            while followers:
+                followers.pop(0).set()
+                await self._wait_idle()
+        finally:
+            self._followers = None
+            for follower in followers:
+                follower.set()
+
+    async def _wait_idle(self) -> None:
         idle = 0
         while idle < IDLE_ITERATIONS:
             await asyncio.sleep(0)
@@ -214,6 +242,24 @@ class _Deadline(float):
         if isinstance(other, _Deadline) and self == other:
             return self.number < other.number
         return float(self) < float(other)
+
+
+class _VirtualClocks:
+    """The daemon's clocks. They are real again once the loop has ended, even if nobody closes `clock`."""
+
+    def __init__(self, clock: VirtualClock) -> None:
+        self._clock = clock
+        # Whole seconds, so that times are rounded in the same way in each run.
+        self._first_time = math.floor(time.time())
+        self._first_monotonic = math.floor(time.monotonic())
+
+    def time(self) -> float:
+        return time.time() if self._clock.loop.is_closed() else self._first_time + self._clock.elapsed
+
+    def monotonic(self) -> float:
+        if self._clock.loop.is_closed():
+            return time.monotonic()
+        return self._first_monotonic + self._clock.elapsed
 
 
 class _VirtualTime:

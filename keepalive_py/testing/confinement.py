@@ -43,17 +43,15 @@ DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 class Confinement:
     """The rewriter of one node's configurations.
 
-    A path that is not the test's own moves below `directory`/root. `shares_loopback` is true for the nodes of
-    a pair. They run in one process, so they cannot all listen on the same loopback port.
+    A path that is not the test's own moves below `directory`/root. `node` is the name of a node of a pair or
+    cluster, or "". Such nodes run in one process, so they cannot all listen on the same loopback port.
     """
 
-    def __init__(
-        self, sandbox: Sandbox, directory: Path, checkout: Checkout, *, shares_loopback: bool
-    ) -> None:
+    def __init__(self, sandbox: Sandbox, directory: Path, checkout: Checkout, *, node: str) -> None:
         self._sandbox = sandbox
         self._directory = directory
         self._checkout = checkout
-        self._shares_loopback = shares_loopback
+        self._node = node
 
     def path(self, path: str | os.PathLike[str]) -> Path:
         """Return the path that the daemon uses in place of `path`. Create the directory of a moved path."""
@@ -128,10 +126,14 @@ class Confinement:
         return self._confine_paths(block, "state_directory")
 
     def _confine_cluster(self, block: Cluster) -> object:
-        # No member of etcd can be reached, so the start must not wait for one.
-        if not any(may_reach_url(self._sandbox, url) for url in block.endpoints):
-            block = replace(block, start_timeout=0.0)
-        return replace(block, config_files=tuple(str(self.path(path)) for path in block.config_files))
+        files = tuple(map(self._shared_file, block.config_files))
+        return replace(block, node=block.node or self._node, config_files=files)
+
+    def _shared_file(self, pattern: str) -> str:
+        """A rollout replaces the shared files, so the checkout serves only if it is the test's own."""
+        if self._sandbox.owns_path(self._checkout.path(pattern)):
+            return self._checkout.pattern(pattern)
+        return str(self.path(pattern))
 
     def _confine_control(self, block: ControlApi) -> object:
         """Return the block of the control API with a safe address, or None to remove it.
@@ -143,7 +145,7 @@ class Confinement:
         port = block.listen.port
         if self._sandbox.is_in_reach(str(address), port):
             return block
-        if self._shares_loopback or not (address.is_loopback or address.is_unspecified):
+        if self._node or not (address.is_loopback or address.is_unspecified):
             return None
         if address.is_loopback:
             return block

@@ -53,6 +53,34 @@ class Faults:
         programs.statuses[name] = status  # None: the script hangs
         self._record_action(text)
 
+    def fail_etcd(self) -> None:
+        """Cut this node off from the etcd in memory. Its requests time out, and it goes on forwarding."""
+        self.environment.etcd_link.is_cut = True
+        self._record_action("etcd is cut off")
+
+    def recover_etcd(self) -> None:
+        """Let this node reach the etcd in memory again."""
+        self.environment.etcd_link.is_cut = False
+        self.environment.etcd.wake()
+        self._record_action("etcd is reachable")
+
+    def fill_disk(self) -> None:
+        """Let the daemon fail to save its state and to replace files, for lack of space."""
+        self.environment.sandbox.disk.is_full = True
+        self._record_action("the disk is full")
+
+    def slow_disk(self, seconds: float) -> None:
+        """Let the daemon wait for this much virtual time whenever it awaits the saving of its state."""
+        self.environment.sandbox.disk.delay = seconds
+        self._record_action(f"a write takes {seconds:g} s")
+
+    def recover_disk(self) -> None:
+        """End `fill_disk` and `slow_disk`."""
+        disk = self.environment.sandbox.disk
+        disk.is_full = False
+        disk.delay = 0.0
+        self._record_action("the disk works")
+
     def fail_clients(self, server: str, reason: Reason | str = Reason.REFUSED) -> None:
         """Let the clients of the real server ADDRESS:PORT fail, whatever its checks say: "refused", "timeout"
         or "unreachable". Only a virtual server with observe_clients notices. Raises ValueError."""

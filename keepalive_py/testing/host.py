@@ -20,10 +20,13 @@ from typing import TypeVar
 
 from aiohttp import ClientSession
 
+from keepalive_py.announcer.left_addresses import RESTART_TIME, lower_left, withdraw_left
 from keepalive_py.announcer.routing.client import RoutingDaemonClient
+from keepalive_py.announcer.status_file import STATUS_FILE, parse_stop
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.operations import Checker
+from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.config.blocks.vrrp.script import TrackScript
@@ -52,7 +55,7 @@ from keepalive_py.probing.jobs import Report as OnResult
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
-from keepalive_py.system import log
+from keepalive_py.system import log, stored_files
 from keepalive_py.system.accounts import Account
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import OnMessage
@@ -62,6 +65,7 @@ from keepalive_py.testing.clients import SimulatedClients
 from keepalive_py.testing.clock import VirtualClock
 from keepalive_py.testing.confinement import Confinement, may_reach_url
 from keepalive_py.testing.dns import SimulatedDns, SimulatedResolver
+from keepalive_py.testing.etcd import EtcdModel, Link
 from keepalive_py.testing.functions import SimulatedPythonChecks
 from keepalive_py.testing.interfaces import provide_interfaces
 from keepalive_py.testing.mock_scripts import MockScripts, ProbesWithMockScripts
@@ -72,7 +76,13 @@ from keepalive_py.testing.reading import check_test_files, loaded
 from keepalive_py.testing.records import Mail, Records
 from keepalive_py.testing.redirection import Redirection
 from keepalive_py.testing.sandbox import Sandbox
-from keepalive_py.testing.stubs import ConfinedGateway, RecordedFifo, SimulatedBfd, SimulatedModules
+from keepalive_py.testing.stubs import (
+    ConfinedGateway,
+    MemoryGateway,
+    RecordedFifo,
+    SimulatedBfd,
+    SimulatedModules,
+)
 from keepalive_py.testing.switch import RawSocket, Switch
 from keepalive_py.testing.verdicts import ScriptedProbes, Verdicts
 from keepalive_py.testing.vrrp_process import SimulatedVrrpProcess
@@ -106,6 +116,9 @@ class InProcessEnvironment:
     client_faults: dict[Endpoint, Reason] = field(default_factory=dict)  # by real server
     names: Names = field(default_factory=Names)
     dns: SimulatedDns = field(default_factory=SimulatedDns)
+    etcd: EtcdModel = field(default_factory=EtcdModel)
+    etcd_link: Link = field(default_factory=Link)
+    withdrawal: asyncio.TimerHandle | None = None  # stands for the command that outlives a stopped daemon
     _checkout: Checkout | None = None
 
     def __post_init__(self) -> None:
@@ -129,10 +142,11 @@ class InProcessEnvironment:
 
     @property
     def confinement(self) -> Confinement:
-        # Only the nodes of a pair have a name in `records.node`.
-        return Confinement(
-            self.sandbox, self.directory, self.checkout, shares_loopback=bool(self.records.node)
-        )
+        return Confinement(self.sandbox, self.directory, self.checkout, node=self.records.node)
+
+    def cancel_withdrawal(self) -> None:
+        if self.withdrawal is not None:
+            self.withdrawal.cancel()
 
 
 class SimulatedHost(Host):
@@ -235,7 +249,19 @@ class SimulatedHost(Host):
         )
 
     async def start_withdrawal(self, state_directory: str, *, under_systemd: bool) -> None:
-        """Start no process: the simulated addresses stay."""
+        """Do what `announcer withdraw --unless-restarted` does. The next start cancels that."""
+        environment = self.environment
+
+        def withdraw() -> None:
+            stop = stored_files.load(state_directory, STATUS_FILE, parse_stop, read_only=True)
+            with log.guard("the withdrawal"):
+                if stop is not None and stop.drain_interface:
+                    lower_left(state_directory, stop, self.open_rtnetlink)
+                else:
+                    withdraw_left(state_directory, self.open_rtnetlink)
+
+        if not environment.sandbox.is_powered_off:
+            environment.withdrawal = asyncio.get_running_loop().call_later(RESTART_TIME, withdraw)
 
     def create_probes(self, engine: Engine, on_verdict: OnVerdict) -> Probes:
         if self._mock_scripts is not None:
@@ -330,8 +356,12 @@ class SimulatedHost(Host):
         """Pretend that the host at `target` answers a connection attempt."""
         return True
 
-    def open_gateway(self, block: Cluster) -> ConfinedGateway:
-        return ConfinedGateway(block, self.environment.sandbox)
+    def open_gateway(self, block: Cluster) -> Gateway:
+        """Use the etcd in memory, unless the test provides a member."""
+        environment = self.environment
+        if any(may_reach_url(environment.sandbox, url) for url in block.endpoints):
+            return ConfinedGateway(block, environment.sandbox)
+        return MemoryGateway(block, environment.etcd, environment.etcd_link, environment.sandbox)
 
     async def open_resolver(self) -> Resolver:
         return SimulatedResolver(self.environment.dns, self.environment.sandbox, super().open_resolver)

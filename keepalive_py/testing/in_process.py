@@ -21,7 +21,7 @@ from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.testing.checkout import ConfigSource, Values
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost, loaded
-from keepalive_py.testing.reading import load_runnable
+from keepalive_py.testing.reading import load_for_start, load_runnable
 from keepalive_py.testing.records import RecordingEventLog
 
 __all__ = ["InProcessDaemon", "InProcessEnvironment", "load_runnable", "loaded"]
@@ -75,10 +75,11 @@ class InProcessDaemon(DaemonRuntime):
     def successor(self, environment: InProcessEnvironment) -> InProcessDaemon:
         """Return the daemon for the next start, which reads the file again. Raises ConfigError."""
         return InProcessDaemon(
-            self.options, environment, load_runnable(self.options, environment.checkout, strict=False)
+            self.options, environment, load_for_start(self.options, environment.checkout, strict=False)
         )
 
     async def begin(self) -> None:
+        self.environment.cancel_withdrawal()
         self.environment.network.machine.observers.append(self.simulated_host.on_machine_change)
         # Create the links, addresses and backends that the configuration expects.
         await self.simulated_host.provide(self.running.config)

@@ -9,18 +9,22 @@ from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mappi
 from dataclasses import replace
 from pathlib import Path
 
+from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.daemon.options import Options
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import parse_address
+from keepalive_py.testing import options as kit_options
 from keepalive_py.testing.backends import BackendChoice
 from keepalive_py.testing.checkout import ConfigSource, Values
 from keepalive_py.testing.clock import VirtualClock, running_clock
 from keepalive_py.testing.daemon import Daemon, create_daemon
 from keepalive_py.testing.described import DescribedServer, create_backends
+from keepalive_py.testing.etcd import EtcdModel
 from keepalive_py.testing.events import Mark, RecordedEvent, format_events
 from keepalive_py.testing.host import InProcessEnvironment
 from keepalive_py.testing.interfaces import find_segments, provide_interfaces, provide_unicast_addresses
 from keepalive_py.testing.loops import require_loop
+from keepalive_py.testing.options import with_defaults
 from keepalive_py.testing.programs import Programs
 from keepalive_py.testing.records import History, Records
 from keepalive_py.testing.sandbox import Sandbox
@@ -28,7 +32,7 @@ from keepalive_py.testing.spellings import address_name, advice, unknown
 from keepalive_py.testing.switch import Switch
 from keepalive_py.testing.verdicts import Verdicts
 
-__all__ = ["Pair", "run_pair"]
+__all__ = ["Pair", "run_pair", "sources_by_node"]
 
 
 class Pair:
@@ -161,6 +165,7 @@ async def run_pair(
     clock: VirtualClock | None = None,
     directory: Path | None = None,
     options: Options | None = None,
+    packaged: bool = True,
     strict: bool = True,
     start: bool = True,
     backends: BackendChoice | Mapping[str, BackendChoice] | None = None,
@@ -181,11 +186,7 @@ async def run_pair(
 
     The other arguments are those of `run_daemon`.
     """
-    sources = dict(config) if isinstance(config, Mapping) else dict.fromkeys(names, config)
-    has_empty_name = not all(sources)
-    mixes_both_forms = isinstance(config, Mapping) and names
-    if len(sources) < 2 or has_empty_name or mixes_both_forms:
-        raise ValueError("a pair needs a configuration and two or more names, or a configuration by name")
+    sources = sources_by_node(config, names)
     async with contextlib.AsyncExitStack() as stack:
         directory = directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-")))
         clock = clock or running_clock() or stack.enter_context(contextlib.closing(VirtualClock()))
@@ -195,6 +196,7 @@ async def run_pair(
             stack.push_async_callback(lambda: clock.run(test_backends.aclose()))
         history = History()
         switch = Switch()
+        etcd = EtcdModel()
         sandbox = Sandbox(reach)  # each node gets a copy, so that it can be powered off alone
         nodes: dict[str, Daemon] = {}
         for number, (name, source) in enumerate(sources.items(), 1):
@@ -203,11 +205,16 @@ async def run_pair(
                 directory / name, clock=clock, verdicts=Verdicts() if test_backends is None else None,
                 backends=test_backends, programs=Programs.from_arguments(run_scripts, mock_scripts),
                 sandbox=sandbox.live_copy(), records=Records(history, name), switch=switch, number=number,
+                etcd=etcd,
             )  # fmt: skip
+            command_line = with_defaults(
+                _options_of(name, options), directory / name, stack, packaged=packaged
+            )
             nodes[name] = create_daemon(
-                source, environment, _options_of(name, options), template=None, values=values, strict=strict
+                source, environment, command_line, template=None, values=values, strict=strict
             )
             stack.push_async_callback(nodes[name].close)
+        _require_distinct_names(nodes)
         _connect(nodes, switch)
         if test_backends is not None:
             # Raises LookupError if the test has given a backend for a server that no node checks.
@@ -218,14 +225,36 @@ async def run_pair(
         yield Pair(nodes, clock, switch, history)
 
 
+def sources_by_node(
+    config: ConfigSource | Mapping[str, ConfigSource], names: Collection[str]
+) -> dict[str, ConfigSource]:
+    sources = dict(config) if isinstance(config, Mapping) else dict.fromkeys(names, config)
+    has_empty_name = not all(sources)
+    mixes_both_forms = isinstance(config, Mapping) and names
+    if len(sources) < 2 or has_empty_name or mixes_both_forms:
+        raise ValueError("give a configuration and two or more names, or a configuration by name")
+    return sources
+
+
 def _options_of(name: str, options: Options | None) -> Options:
-    """Give a node a state directory and a control socket of its own, if the test wants them."""
-    options = replace(options or Options(), config_id=name)
+    """Give a node its own variant of a state directory or control socket that the test has named."""
+    options = replace(options or kit_options.Options(), config_id=name)
     if options.state_directory:
         options = replace(options, state_directory=f"{options.state_directory}/{name}")
     if options.control and options.control != "none":
         options = replace(options, control=f"{options.control}.{name}")
     return options
+
+
+def _require_distinct_names(nodes: Mapping[str, Daemon]) -> None:
+    """Two nodes with one name in etcd overwrite each other's keys without end, so time would never pass."""
+    owners: dict[tuple[str, str], str] = {}
+    for name, node in nodes.items():
+        block = cluster_of(node.environment.programs.config.extensions)
+        if block is not None and (other := owners.setdefault((block.name, block.node), name)) != name:
+            raise ValueError(
+                f"{other} and {name} both have `node {block.node}`: remove that line, or give each its own"
+            )
 
 
 def _connect(nodes: Mapping[str, Daemon], switch: Switch) -> None:

@@ -23,6 +23,7 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords
+from keepalive_py.daemon.reload.history import choose_at_start
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.daemon.reload.loading import (
     LoadedConfig,
@@ -37,10 +38,11 @@ from keepalive_py.notify.security import ScriptPolicy, daemon_account
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.checkout import is_lost_include
 from keepalive_py.system import log
+from keepalive_py.system.state_directory import state_directory
 from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
 from keepalive_py.testing.kit_warnings import warn
 
-__all__ = ["load_runnable", "loaded", "check_test_files"]
+__all__ = ["load_for_start", "load_runnable", "loaded", "check_test_files"]
 
 
 def loaded(
@@ -90,6 +92,18 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     if strict:
         warn("a part of the configuration is lost", map(log.diagnostic_line, ready.losses))
     return ready
+
+
+def load_for_start(options: Options, checkout: Checkout, *, strict: bool) -> LoadedConfig:
+    """Return what a start runs: the files, or a saved generation. Raises ConfigError as `load_runnable`."""
+    files = load_runnable(options, checkout, strict=strict)
+
+    def load(
+        options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+    ) -> LoadedConfig:
+        return files if capture is None else loaded(options, known, capture, checkout)
+
+    return choose_at_start(options, state_directory(options, {}), load)
 
 
 def _explain(ready: LoadedConfig, causes: list[Diagnostic], checkout: Checkout, fallback: str = "") -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping
 
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.bfd.supervisor import Supervisor
@@ -18,9 +18,10 @@ from keepalive_py.health.verdict import Verdict
 from keepalive_py.notify.fifo import Fifo
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.testing.confinement import may_reach_url
+from keepalive_py.testing.etcd import EtcdModel, Link, ModelGateway
 from keepalive_py.testing.sandbox import Sandbox
 
-__all__ = ["ConfinedGateway", "RecordedFifo", "SimulatedBfd", "SimulatedModules"]
+__all__ = ["ConfinedGateway", "MemoryGateway", "RecordedFifo", "SimulatedBfd", "SimulatedModules"]
 
 
 class RecordedFifo(Fifo):
@@ -88,6 +89,22 @@ class SimulatedModules(ModuleManager):
     def update(self) -> None:
         """Tell the daemon that the test has changed `failed`."""
         self._on_change()
+
+
+class MemoryGateway(ModelGateway):
+    """A node's client of the etcd in memory, which answers at the endpoints of the block."""
+
+    def __init__(self, block: Cluster, model: EtcdModel, link: Link, sandbox: Sandbox) -> None:
+        super().__init__(block, model, link)
+        self._sandbox = sandbox
+
+    def add_endpoints(self, urls: Iterable[str]) -> None:
+        """Ignore the model's own names of its members."""
+
+    async def _call(self, endpoint: str, method: str, body: Json) -> Json:
+        if self._sandbox.is_powered_off:
+            raise EtcdError(f"{endpoint}: this node has no power")
+        return await super()._call(endpoint, method, body)
 
 
 class ConfinedGateway(Gateway):

@@ -36,9 +36,13 @@ class Threads:
     def __call__(
         self, executor: Executor | None, function: Callable[..., Any], *args: Any
     ) -> asyncio.Future[Any]:
-        if current_sandbox() is not None:
+        if (sandbox := current_sandbox()) is not None:
             if self.is_inline:
-                return self._call_inline(function, *args)
+                writes = sandbox.disk.writes
+                result = self._call_inline(function, *args)
+                if sandbox.disk.delay and sandbox.disk.writes != writes:
+                    return self._loop.create_task(_after(sandbox.disk.delay, result))
+                return result
             # `run_in_executor` does not pass context variables on, so carry the sandbox into the thread.
             args = (function, *args)
             function = contextvars.copy_context().run
@@ -57,3 +61,11 @@ class Threads:
         except Exception as error:  # the caller gets it, as from a thread
             future.set_exception(error)
         return future
+
+
+async def _after(seconds: float, result: asyncio.Future[Any]) -> Any:
+    error = result.exception()  # fetched first, so that asyncio does not log it if the caller gives up
+    await asyncio.sleep(seconds)
+    if error is not None:
+        raise error
+    return result.result()

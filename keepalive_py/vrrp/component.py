@@ -35,7 +35,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem
-from keepalive_py.system import identity, late_imports, log, succession
+from keepalive_py.system import clocks, identity, late_imports, log, succession
 from keepalive_py.system.process import OwnProcess
 from keepalive_py.system.python_lacks import lack_of_instance
 from keepalive_py.system.state_directory import StateDirectory
@@ -274,7 +274,7 @@ class VrrpComponent(Component):
             "pid": self._supervisor.process.pid,
             "restarts": self._supervisor.process.restarts,
             "warnings": [str(problem) for problem in self._supervisor.problems()],
-            "drained": str(self._node.drains.of(None, time.time()) or ""),  # None: the whole node
+            "drained": str(self._node.drains.of(None, clocks.now()) or ""),  # None: the whole node
             "instances": [self._with_script_failures(status) for status in self._instances.values()],
             "has_all_services": self._has_all_services,
             "groups": dict(self._groups),
@@ -391,7 +391,7 @@ class VrrpComponent(Component):
 
     def _is_drained(self, addresses: Iterable[Address]) -> bool:
         """Tell whether one of the addresses is drained, or the whole node (None)."""
-        return any(self._node.drains.of(address, time.time()) for address in (None, *addresses))
+        return any(self._node.drains.of(address, clocks.now()) for address in (None, *addresses))
 
     def _yielding_instances(self) -> dict[str, str]:
         """Return the instances that must not be master even on the last node, each with the reason.
@@ -588,7 +588,7 @@ class VrrpComponent(Component):
         state = change.state
         known = self._instances.get(name, {"instance": name})
         self._instances[name] = {
-            **known, "state": state, "reason": change.reason, "changed_at": round(time.time(), 3),
+            **known, "state": state, "reason": change.reason, "changed_at": round(clocks.now(), 3),
             "other_master": None,
         }  # fmt: skip
         detail = f" ({change.detail})" if change.detail else ""

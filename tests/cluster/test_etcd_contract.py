@@ -5,11 +5,11 @@ import random
 from contextlib import aclosing
 
 import pytest
-from lab.etcd_model import URLS, EtcdModel, Link, ModelGateway
 
 from keepalive_py.cluster.etcd import ABSENT, EtcdClient, EtcdError, EtcdFull, Unchanged, Write
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.config.blocks.cluster import Cluster
+from keepalive_py.testing.etcd import URLS, EtcdModel, Link, ModelGateway
 
 
 class Real:

@@ -231,12 +231,7 @@ async def test_an_override_that_a_reload_extends_belongs_to_the_cluster(nodes, e
 @pytest.mark.parametrize("seed", range(3))
 async def test_no_job_ends_what_another_has_taken_out(nodes, seed):
     cluster = [await nodes.start(name, job_mix.CONFIG) for name in ("lvs1", "lvs2")]
-
-    async def restart(number):
-        await nodes.stop(cluster[number].name)
-        cluster[number] = await nodes.start(cluster[number].name, job_mix.CONFIG)
-
-    await job_mix.play(seed, cluster, restart)
+    await job_mix.play(seed, [node.daemon for node in cluster])
 
 
 async def test_a_covered_override_has_no_lease_that_could_end_it(cluster: list[Node], etcd: Etcd) -> None:

@@ -36,8 +36,8 @@ from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.health.override import Action, Override
 from keepalive_py.node.drains import Drain
+from keepalive_py.testing.etcd import URLS, Backup, Link, ModelGateway
 from lab.cluster_world import FIRST_TEXT, Host, World
-from lab.etcd_model import URLS, Backup, Link, ModelGateway
 
 PREFIX = "/keepalive_py/web/"
 SERVERS = tuple(f"10.0.0.{number}" for number in range(1, 7))

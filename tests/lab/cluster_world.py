@@ -26,8 +26,8 @@ from keepalive_py.system import file_changes, log, switch_interval
 from keepalive_py.system.saved_pools import read_registered
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
+from keepalive_py.testing.etcd import URLS, EtcdModel, Link, ModelGateway
 from lab.cluster_daemon import ModelDaemon, without_disk
-from lab.etcd_model import URLS, EtcdModel, Link, ModelGateway
 
 T = TypeVar("T")
 

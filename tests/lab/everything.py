@@ -18,6 +18,7 @@ async def exercise(fixture: str, fixtures: dict, outside: Path, own: Path):
     path.write_text(TEXT.replace("OUT", str(outside)).replace("OWN", str(own)))
     if fixture == "mock_pair":
         others = path.read_text().replace("192.0.2.1\n", "192.0.2.9\n").replace("priority 255", "priority 9")
+        others = others.replace("node one", "node two")
         pair = await fixtures["mock_pair"]({"a": path, "b": others.replace("priority 200", "priority 100")})
         lb = pair["a"]
     elif fixture == "live_daemon on a clock":

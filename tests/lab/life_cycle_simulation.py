@@ -20,9 +20,9 @@ from collections import defaultdict
 from keepalive_py.cluster.decisions.turns import digest_of, must_go_back, target
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.reloads import VersionOrigin
+from keepalive_py.testing.etcd import URLS
 from lab.cluster_simulation import main
 from lab.cluster_world import Host, World
-from lab.etcd_model import URLS
 
 OPERATORS = ("shop", "blog")
 KINDS = ("good", "good", "good", "good", "bad", "bad", "invalid", "unusable", "damaged")

@@ -82,6 +82,8 @@ def effects_in(trace, own):
                 is_outside if "AF_UNIX" in arguments else not re.search(r'"(127\.0\.0\.1|::1)"', arguments)
             )
             is_effect = is_effect and "/nscd/socket" not in arguments  # the C library's, to look up a user
+        elif call == "umask":  # it is set for the creation of the control socket, and then restored
+            is_effect = "0177" not in arguments
         elif call == "prctl":
             is_effect = arguments.startswith("PR_SET")
         else:

@@ -16,11 +16,11 @@ import contextlib
 import gc
 import json
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from keepalive_py.cli.output import clear_screen
+from keepalive_py.system import waits
 from keepalive_py.text import as_utf8
 
 MIN_WATCH_INTERVAL = 0.2  # seconds
@@ -78,7 +78,7 @@ def repeat(show: Callable[[], None], seconds: float | None) -> int:
         if seconds is None:
             return 0
         sys.stdout.flush()
-        time.sleep(max(MIN_WATCH_INTERVAL, seconds))
+        waits.sleep(max(MIN_WATCH_INTERVAL, seconds))
 
 
 @contextlib.contextmanager

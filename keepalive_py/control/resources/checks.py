@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import time
-
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import bad_request, not_found
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.resources.lists import SERVER, SERVICE
+from keepalive_py.system import clocks
 
 
 async def run(call: Call) -> Response:
@@ -19,7 +18,7 @@ async def run(call: Call) -> Response:
             "`service` or `server` is required",
             "running all checks at once is not supported",
         )
-    at = time.time()
+    at = clocks.now()
     started = call.host.run_checks(service, server)
     if not started:
         raise not_found("running check of", " of ".join(name for name in (server, service) if name))

@@ -17,7 +17,7 @@ from keepalive_py.daemon.balancer.statistics import DaemonStatistics
 from keepalive_py.health.saved_state import Due, SavedState, encode_service
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.address_ownership import boot_id
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json
@@ -79,7 +79,7 @@ class HealthStore:
     def load(self) -> SavedState:
         """Return the health that the last daemon saved, if it is recent, and add its statistics to ours."""
         now = self._clock()
-        wall = time.time()
+        wall = clocks.now()
         nothing = SavedState((), now, wall)
         content = self.directory.load(FILE, lambda document: _parse(document, now, wall))
         if content is None:
@@ -155,9 +155,9 @@ class HealthStore:
     async def write(self) -> None:
         await self._encode_dirty()
         header = {
-            "written": round(time.time(), 3),
+            "written": round(clocks.now(), 3),
             "boot_id": boot_id(),
-            "written_monotonic": time.monotonic(),
+            "written_monotonic": clocks.monotonic(),
             "statistics": self._statistics.as_json(),
         }
         # The services are encoded already, so they are spliced in before the header's closing brace.
@@ -178,7 +178,7 @@ class HealthStore:
         services = self._services()
         time_slice = TimeSlice()
         now = self._clock()
-        wall = time.time()
+        wall = clocks.now()
         changed = [service for service in services if service in dirty]
         for service in changed:
             self._encoded[service] = ENCODER.encode(
@@ -187,7 +187,7 @@ class HealthStore:
             # If other tasks have run in between, the times are stale.
             if await time_slice.checkpoint():
                 now = self._clock()
-                wall = time.time()
+                wall = clocks.now()
         # A removed service leaves a stale entry in the cache.
         if len(self._encoded) != len(services):
             self._keep_encoded(set(services))
@@ -216,7 +216,7 @@ def _parse(document: Json, now: float, wall: float) -> HealthFile:
     age = wall - written
     monotonic = document.get("written_monotonic")
     if isinstance(monotonic, float) and boot_id() and document.get("boot_id") == boot_id():
-        age = time.monotonic() - monotonic  # the time of day may have stepped since then
+        age = clocks.monotonic() - monotonic  # the time of day may have stepped since then
     saved_boot = document.get("boot_id")
     has_booted = bool(saved_boot and boot_id()) and saved_boot != boot_id()
     # `written + age` is the present time on the clock that the last daemon used, so its saved times stay

@@ -7,7 +7,6 @@ different reasons. `control_backend` passes the requests here, and `Node.drains`
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -21,6 +20,7 @@ from keepalive_py.net import Address, parse_address
 from keepalive_py.node.addresses import ExportState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.node.drains import ALL, Drain, with_drain
+from keepalive_py.system import clocks
 
 __all__ = ["DrainRequests"]
 
@@ -72,7 +72,7 @@ class DrainRequests:
             if not request["force"]:
                 stack.enter_context(self._successors.offering(address))
                 has_successor = await self._successors.wait(address)
-            present = self._node.drains.all_of(name, time.time())
+            present = self._node.drains.all_of(name, clocks.now())
             *others, drain = self._after(name, request, by)
             self._node.drains.set(name, [*others, drain])
         if has_successor:
@@ -92,7 +92,7 @@ class DrainRequests:
 
     def _after(self, name: str, request: Mapping[str, Any], by: str) -> list[Drain]:
         """Return the drains that a name would have after the request, with the new one last."""
-        now = time.time()
+        now = clocks.now()
         drain = Drain(
             by=by,
             reason=request["reason"],
@@ -111,7 +111,7 @@ class DrainRequests:
         """End the drains that the request owns. The answer names the others, and so does the error
         `still_out`, which comes after the change."""
         name = _name(request)
-        drains = self._node.drains.all_of(name, time.time())
+        drains = self._node.drains.all_of(name, clocks.now())
         if not drains:
             self._require_managed(name)
         reason = request.get("reason") or ""
@@ -147,7 +147,7 @@ class DrainRequests:
         the drains of an instance's addresses one by one must get to the last. So the drain of another address
         does not count if it has the `ended_reason`.
         """
-        now = time.time()
+        now = clocks.now()
         drains = self._node.drains
         drained_names = drains.active(now).keys()
         groups = {
@@ -170,7 +170,7 @@ class DrainRequests:
 
     def _all(self) -> list[tuple[str, Drain]]:
         drains = self._node.drains
-        return [(name, drain) for name in drains.current for drain in drains.all_of(name, time.time())]
+        return [(name, drain) for name in drains.current for drain in drains.all_of(name, clocks.now())]
 
     def describe(self) -> list[shapes.Json]:
         """Return all drains, each with the state of its addresses, of their export by BGP, and of the

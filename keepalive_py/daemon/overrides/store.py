@@ -30,7 +30,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Key, Override, Overrides, from_json
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.node.drains import CLOCK_INTERVAL
-from keepalive_py.system import disk, log
+from keepalive_py.system import clocks, disk, log
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
@@ -70,7 +70,7 @@ class OverrideStore(Component):
         state: StateDirectory,
         event_log: EventLog,
         on_change: Callable[[Iterable[Override]], None],
-        clock: Callable[[], float] = time.time,
+        clock: Callable[[], float] = clocks.now,
     ) -> None:
         self.overrides = Overrides()
         self.emptied: set[ServiceIdentity] = set()  # services that overrides have left without a server

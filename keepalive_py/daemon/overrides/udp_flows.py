@@ -27,7 +27,7 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.table import ServiceKey
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
@@ -51,7 +51,7 @@ class Grace:
 
 
 def _is_due(server: ServerState, grace: Grace) -> bool:
-    return not server.alive or time.time() >= grace.ends_at
+    return not server.alive or clocks.now() >= grace.ends_at
 
 
 class UdpFlows(Component):
@@ -110,7 +110,7 @@ class UdpFlows(Component):
                 with log.guard(self.name):
                     await self._check()
                 check_at = time.monotonic() + pace.after(time.monotonic() - began)
-            time_left = min(grace.ends_at for _, _, grace in running) - time.time()
+            time_left = min(grace.ends_at for _, _, grace in running) - clocks.now()
             await asyncio.sleep(min(time_left, POLL_INTERVAL) if time_left > 0 else POLL_INTERVAL)
 
     async def _check(self) -> None:

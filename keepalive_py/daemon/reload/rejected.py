@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import dataclass
 from typing import Any
 
@@ -10,6 +9,7 @@ from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.preview import MAX_SHOWN
 from keepalive_py.daemon.reload.reload_checks import Validation
+from keepalive_py.system import clocks
 
 __all__ = ["RejectedReload"]
 
@@ -28,7 +28,7 @@ class RejectedReload:
         # Show the ignored settings and the errors. If there are none, show all diagnostics.
         mistakes = [*loaded.losses, *(diagnostic for diagnostic in loaded.errors if not diagnostic.is_loss)]
         diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
-        return cls(time.time(), loaded.capture.digest, diagnostics, verdict)
+        return cls(clocks.now(), loaded.capture.digest, diagnostics, verdict)
 
     def as_json(self) -> dict[str, Any]:
         return {

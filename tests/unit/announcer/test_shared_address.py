@@ -103,7 +103,7 @@ async def test_a_team_sees_that_its_address_is_withdrawn_but_not_whose_fault_it_
 async def test_an_address_of_the_host_is_adopted_unless_the_router_needs_it(
     mock_daemon, marks, lines, is_adopted
 ):
-    lb = await mock_daemon("global_defs {\n}\n")
+    lb = await mock_daemon("global_defs {\n}\n", packaged=False)
     lb.network.marks = marks
     lb.network.add_address(VIP, "lo")
     lb.network.add_address("192.0.2.99", "lo")
@@ -131,7 +131,7 @@ async def test_a_withdrawn_address_that_the_host_adds_again_is_removed(mock_daem
 
 
 async def with_adopted_address(mock_daemon):
-    lb = await mock_daemon("global_defs {\n}\n")
+    lb = await mock_daemon("global_defs {\n}\n", packaged=False)
     lb.network.add_address(VIP, "lo")
     await lb.reload(config("interface lo"))
     assert await state_after(lb) == "announced"

@@ -11,6 +11,7 @@ from keepalive_py.daemon.overrides.store import OverrideStore
 from keepalive_py.health.override import Action, Override
 from keepalive_py.kernel.address_ownership import boot_id
 from keepalive_py.node.drains import ALL, Drain, Drains
+from keepalive_py.system import clocks
 from keepalive_py.system.state_directory import StateDirectory
 
 
@@ -18,11 +19,11 @@ from keepalive_py.system.state_directory import StateDirectory
 async def test_overrides_and_drains_end_by_the_same_rule(virtual_clock, monkeypatch, steps):
     offset = time.time() - virtual_clock.now
     loop = asyncio.get_running_loop()
-    monkeypatch.setattr(time, "time", lambda: loop.time() + offset)
-    store = OverrideStore(StateDirectory(""), EventLog(), lambda _: None, time.time)
+    monkeypatch.setattr(clocks, "now", lambda: loop.time() + offset)
+    store = OverrideStore(StateDirectory(""), EventLog(), lambda _: None, clocks.now)
     drains = Drains(StateDirectory(""))
-    await store.put(Override(action=Action.DRAIN, server="192.0.2.1", expires_at=time.time() + 60))
-    drains.change(ALL, Drain(expires_at=time.time() + 60))
+    await store.put(Override(action=Action.DRAIN, server="192.0.2.1", expires_at=clocks.now() + 60))
+    drains.change(ALL, Drain(expires_at=clocks.now() + 60))
     for step in steps:
         await virtual_clock.advance(59 if step == steps[0] else 2)
         assert len(store.overrides.by_key) == len(drains.current) == 1

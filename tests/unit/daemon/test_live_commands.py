@@ -184,9 +184,7 @@ async def test_versions(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_the_end_of_an_upgrade(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
     module = "keepalive_py.cli.commands.daemon.version"
     monkeypatch.setattr(f"{module}.__version__", "9.9")
-    monkeypatch.setattr(
-        f"{module}.time.sleep", lambda _: monkeypatch.setattr(f"{module}.__version__", __version__)
-    )
+    monkeypatch.setattr("time.sleep", lambda _: monkeypatch.setattr(f"{module}.__version__", __version__))
     status, text = await ask("version", "--wait", "1m")
     assert (status, text) == (0, f"installed  {__version__}\nrunning    {__version__}\n")
 

@@ -116,7 +116,7 @@ def admitted(config):
 @pytest.fixture
 def node(tmp_path, monkeypatch):
     # The test kit's own start reads only the files.
-    monkeypatch.setattr(daemon, "load_runnable", lambda options, *_, **__: load_at_start(options))
+    monkeypatch.setattr(daemon, "load_for_start", lambda options, *_, **__: load_at_start(options))
     return Node(tmp_path)
 
 

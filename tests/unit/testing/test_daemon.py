@@ -85,7 +85,7 @@ async def test_a_clock_that_is_set_back_does_not_change_how_long_it_runs(
     mock_daemon: StartDaemon, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     lb = await mock_daemon(ONE)
-    monkeypatch.setattr("time.time", lambda: lb.runtime.started_at - 864000)
+    monkeypatch.setattr("keepalive_py.system.clocks.now", lambda: lb.runtime.started_at - 864000)
     assert 0 <= lb.runtime.backend.status()["uptime_seconds"] < 3600
 
 
@@ -93,7 +93,6 @@ async def test_the_next_daemon_adopts_the_table(
     mock_daemon: StartDaemon, virtual_clock: VirtualClock
 ) -> None:
     first = await mock_daemon(TWO)
-    first.runtime.options = type(first.runtime.options)(keep_table=True)
     await first.stop()
     written = len(first.dataplane.history)
     second = await mock_daemon(TWO, dataplane=first.dataplane)
@@ -101,8 +100,8 @@ async def test_the_next_daemon_adopts_the_table(
     assert len(first.dataplane.history) == written
 
 
-async def test_a_stopped_daemon_leaves_nothing(virtual_clock: VirtualClock) -> None:
-    async with run_daemon(TWO, sockets=False, clock=virtual_clock) as lb:
+async def test_a_stopped_plain_daemon_leaves_nothing(virtual_clock: VirtualClock) -> None:
+    async with run_daemon(TWO, sockets=False, clock=virtual_clock, packaged=False) as lb:
         dataplane = lb.dataplane
     assert await dataplane.read() == {}
 

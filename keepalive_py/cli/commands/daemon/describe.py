@@ -5,13 +5,13 @@ A function that returns a pair returns (colour, text).
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from typing import Any
 
 from keepalive_py.client.override_lines import (
     OVERRIDE_STATES,
 )
+from keepalive_py.system import clocks
 
 Row = dict[str, Any]
 
@@ -77,8 +77,8 @@ def server_state(server: Row) -> tuple[str, str]:
 def state_age(server: Row) -> float:
     """Return how many seconds ago the server came to the state of `server_state`."""
     if server["override"] is not None and server_state(server)[1] in ("drained", "disabled"):
-        return max(0.0, time.time() - float(server["override"]["created_at"]))
+        return max(0.0, clocks.now() - float(server["override"]["created_at"]))
     if server["state"] == "ejected":
-        return max(0.0, time.time() - float(server["clients"]["ejection"]["ejected_at"]))
+        return max(0.0, clocks.now() - float(server["clients"]["ejection"]["ejected_at"]))
     age: float = server["age_seconds"]
     return age

@@ -16,6 +16,7 @@ from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.client.api import NotAnswered, with_query
 from keepalive_py.client.blocking import Client
 from keepalive_py.config.language.spelling import nearest
+from keepalive_py.system import waits
 from keepalive_py.text import as_utf8
 
 # Suffixes of the kinds of events that are printed in green, and in red. Red is tested first, because
@@ -61,7 +62,7 @@ def run(client: Client, args: argparse.Namespace) -> int:
         print(f"keepalive-ctl: {explain_none(client, args.kind)}", file=sys.stderr)
     while args.follow:
         last_id = follow(client, args, last_id, paint)
-        time.sleep(RETRY_INTERVAL)
+        waits.sleep(RETRY_INTERVAL)
     return 0
 
 

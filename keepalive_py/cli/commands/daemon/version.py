@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import time
 from typing import Final
 
 from keepalive_py import __version__
@@ -13,6 +12,7 @@ from keepalive_py.cli.control_options import asking, control_argument
 from keepalive_py.cli.help import SUMMARIES
 from keepalive_py.client.api import NotAnswered
 from keepalive_py.client.blocking import Client
+from keepalive_py.system import waits
 
 POLL_INTERVAL: Final = 0.5  # s
 HINT: Final = """\
@@ -47,10 +47,10 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
     If no daemon answers, print the installed one first, and then raise NotAnswered.
     """
-    deadline = time.monotonic() + (args.wait or 0.0)
+    deadline = waits.monotonic() + (args.wait or 0.0)
     daemon, problem = running_version(client)
-    while daemon != __version__ and time.monotonic() < deadline:
-        time.sleep(POLL_INTERVAL)  # during an upgrade there is a moment without an answer
+    while daemon != __version__ and waits.monotonic() < deadline:
+        waits.sleep(POLL_INTERVAL)  # during an upgrade there is a moment without an answer
         daemon, problem = running_version(client)
     if args.json:
         print_json({"installed": __version__, "running": daemon})

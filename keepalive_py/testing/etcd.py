@@ -1,6 +1,6 @@
 """A model of etcd and of the way to it, behind the real `Gateway`. It has the time of the event loop.
 
-tests/cluster/test_etcd_contract.py runs the same tests with the model and with etcd.
+A contract test of the project asks the same of the model and of etcd.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ import asyncio
 import base64
 import operator
 import random
+from collections import Counter
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, NamedTuple
 
@@ -26,7 +27,7 @@ class Backup(NamedTuple):
 
 
 class Refused(Exception):
-    pass
+    """etcd answers with this error."""
 
 
 class EtcdModel:
@@ -40,7 +41,7 @@ class EtcdModel:
         self.compacted = 0
         self.pairs: dict[bytes, Json] = {}
         self.events: list[tuple[int, bytes, Json]] = []
-        self.lives = dict.fromkeys(URLS, 0)  # a connection ends when this number changes
+        self.lives = Counter[str]()  # a connection ends when this number changes
         self.watches: list[asyncio.Event] = []
         self._leases: dict[str, int] = {}
         self._ends: dict[str, float] = {}
@@ -186,15 +187,24 @@ class EtcdModel:
 
 
 class Link:
-    """The way of one client. `loss` is the share of requests that are lost, late, or lose their reply."""
+    """The way of one client. `loss` is the share of requests that are lost, late, or lose their reply.
 
-    def __init__(self, chance: random.Random) -> None:
-        self.chance = chance
+    Without `chance`, messages take no time.
+    """
+
+    def __init__(self, chance: random.Random | None = None) -> None:
+        self.chance = chance or random.Random(0)
+        self.has_latency = chance is not None
         self.is_cut = False
         self.loss = 0.0
 
+    async def travel(self) -> None:
+        await asyncio.sleep(self.chance.uniform(0.001, 0.05) if self.has_latency else 0)
+
 
 class ModelGateway(Gateway):
+    """The client of a model. It needs no certificates and no password."""
+
     def __init__(self, block: Cluster, model: EtcdModel, link: Link) -> None:
         super().__init__(block)
         self._model = model
@@ -202,7 +212,7 @@ class ModelGateway(Gateway):
 
     async def _call(self, endpoint: str, method: str, body: Json) -> Json:
         model, link, loop = self._model, self._link, asyncio.get_running_loop()
-        await asyncio.sleep(link.chance.uniform(0.001, 0.05))
+        await link.travel()
         if endpoint in model.down:
             raise EtcdError(f"{endpoint}: Connection refused")
         if link.is_cut or not model.has_quorum or link.chance.random() < link.loss:
@@ -216,7 +226,7 @@ class ModelGateway(Gateway):
         except Refused as error:
             raise refusal(endpoint, 400, {"error": f"etcdserver: {error}"}) from None
         if method == "kv/txn":
-            await asyncio.sleep(link.chance.uniform(0.001, 0.05))  # the watch may be faster
+            await link.travel()  # the watch may be faster
         return reply
 
     def _arrive_unanswered(self, endpoint: str, life: int, method: str, body: Json) -> None:
@@ -233,7 +243,7 @@ class ModelGateway(Gateway):
         model.watches.append(changed)
         try:
             while True:
-                await asyncio.sleep(self._link.chance.uniform(0.001, 0.05))
+                await self._link.travel()
                 changed.clear()
                 if self._link.is_cut:
                     await changed.wait()
