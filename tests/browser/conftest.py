@@ -64,7 +64,7 @@ async def show(tmp_path: Path, page: Page) -> AsyncIterator[Show]:
             control = str(tmp_path / "control.sock")
             options = Options(control=control, reconcile_interval=0.0)
             daemon = await stack.enter_async_context(
-                run_daemon(config, sockets=False, directory=tmp_path, options=options)
+                run_daemon(config, sockets=False, directory=tmp_path, options=options, packaged=False)
             )
             proxy = Proxy(control)
             server = await proxy.listen()
