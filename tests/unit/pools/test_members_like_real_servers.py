@@ -126,7 +126,7 @@ async def test_an_agent_scales_the_weight_of_its_own_server(live_daemon, virtual
     assert await weights(lb) == {1: 45, 2: 10}
     await agent.refuse()
     await publish_weights(lb, 8, 10)
-    assert await weights(lb) == {1: 400, 2: 1000}
+    assert await weights(lb) == {1: 40, 2: 100}
 
 
 @pytest.mark.slow
