@@ -12,7 +12,7 @@ access lists, which can also get lost without a diagnostic.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import cache, cached_property, partial
 from typing import Final
 
@@ -123,8 +123,9 @@ class FileEdit(Edit):
 # Mistakes
 
 
-def harmful_losses(edit: FileEdit, losses: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
+def harmful_losses(edit: FileEdit, losses: Collection[Diagnostic]) -> Iterator[Diagnostic]:
     """Yield those of the new losses that are damage."""
+    failing = {line.key[0] for loss in losses if loss.exit_class for line in edit.lines_of(loss)}
     for loss in losses:
         if loss.code == "extra-brace":
             if _displaced_lines(edit, loss):
@@ -142,7 +143,11 @@ def harmful_losses(edit: FileEdit, losses: Iterable[Diagnostic]) -> Iterator[Dia
             names |= {f"vrrp_instance {name}" for name in edit.running.vrrp_instances}
             if not names.isdisjoint(loss.rivals):
                 yield loss
-        elif loss.grade is not Grade.USELESS and edit.running != edit.files and _changes_what_ran(edit, loss):
+        elif (
+            loss.grade is not Grade.USELESS
+            and edit.running != edit.files
+            and _changes_what_ran(edit, loss, failing)
+        ):
             yield loss
 
 
@@ -197,11 +202,13 @@ def _is_ours(edit: FileEdit, line: Line) -> bool:
     return (looks_like_include(line) or not ACCESS_KEYWORDS.isdisjoint(line.words)) and edit.loses_list
 
 
-def _changes_what_ran(edit: FileEdit, loss: Diagnostic) -> bool:
+def _changes_what_ran(edit: FileEdit, loss: Diagnostic, failing: Collection[str]) -> bool:
+    """`failing` are the blocks of the top level with a new error of `-t`, which joined lines can cause."""
     lines = edit.lines_of(loss)
     is_warning = not loss.exit_class and loss.code != "template"
     if is_warning and not any(_is_ours(edit, line) for line in lines):
-        return False
+        suspects = (line for line in lines if line.key[0] in failing)
+        return any(_has_swallowed(line, old) for line in suspects for old in edit.gone_beside(line))
     if not lines:  # as in a definition, or in a template's values: it can stand for any line
         return bool(edit.gone)
     if loss.grade is Grade.UNFIT:

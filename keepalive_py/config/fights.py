@@ -6,13 +6,15 @@ agree on. A line that is absent through an error, or lies beyond the cut of a fi
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
-from typing import Final
+import re
+from collections import Counter
+from collections.abc import Collection, Iterator
+from itertools import chain
+from typing import Any, Final
 
 from keepalive_py.config.blocks.virtual_server_group import GroupMember
 from keepalive_py.config.damage import FileEdit, is_guarded, looks_like_include
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade
-from keepalive_py.config.language.spelling import LOOSE, nearest
 from keepalive_py.config.model import Config
 from keepalive_py.config.outline import Form, Key, Line, Outline
 from keepalive_py.config.vrrp_consistency import version_of
@@ -33,8 +35,8 @@ def would_fight(edit: FileEdit, damage: Collection[Diagnostic], unread: Collecti
         return False
     errors = _Errors(edit, damage, unread)
     (old_routed, old_served), (routed, served) = _addresses(edit.old), _addresses(edit.new)
-    removed = {address: lines for address, lines in old_served.items() if address not in served}
-    removed |= old_routed
+    lost = _attracted(edit.running) - served.keys()
+    removed = {address: lines for address, lines in old_served.items() if address in lost} | old_routed
     if any(not errors.explain(lines) for address, lines in removed.items() if address not in routed):
         return True
     rivals = {rival for loss in damage for rival in loss.rivals}
@@ -74,6 +76,23 @@ def _addresses(outline: Outline) -> tuple[dict[Address, list[Line]], dict[Addres
     return routed, served
 
 
+def _attracted(config: Config) -> set[Address]:
+    """Return the addresses that the node announces or adds for its services. A service alone attracts no
+    client. `quorum_up` is taken to add the addresses that its command names."""
+    announcers: tuple[Any, ...] = config.extensions.get("bgp_announcer", ())
+    prefixes = [prefix for block in announcers for prefix in block.prefixes]
+    found = {vip.address for block in announcers for vip in block.vips}
+    for vs in config.virtual_servers:
+        words = re.findall(r"[\w.:]+", vs.quorum_up.command.lower()) if vs.quorum_up else []
+        ranges = (member.addresses for member in config.members_of(vs) if member.addresses is not None)
+        for address in (
+            [vs.endpoint.address] if vs.endpoint else chain(*(each.addresses() for each in ranges))
+        ):
+            if vs.vip_device or str(address) in words or any(address in prefix for prefix in prefixes):
+                found.add(address)
+    return found
+
+
 def _has_changed(edit: FileEdit, old: Line, new: Line, errors: _Errors, has_taken_number: bool) -> bool:
     before = _agreement(edit.running, old.text)
     if before is None or before == _agreement(edit.files, new.text):
@@ -84,7 +103,9 @@ def _has_changed(edit: FileEdit, old: Line, new: Line, errors: _Errors, has_take
         fact for fact in was.keys() ^ now.keys() if fact[0] and (fact[0][-1] in names or fact[0][0] in names)
     )
     return any(
-        errors.is_sound(now[fact], new) if fact in now else not errors.explain([was[fact]])
+        errors.is_sound(now[fact], new)
+        if fact in now
+        else was[fact].name != "virtual_router_id" and not errors.explain([was[fact]])  # it cannot be removed
         for fact in changes
     )
 
@@ -110,12 +131,17 @@ def _agreed_lines(outline: Outline, instance: Line) -> dict[tuple[Key, str], Lin
 class _Errors:
     """The new errors of the files, as possible causes of the absence of old lines."""
 
-    def __init__(self, edit: FileEdit, damage: Iterable[Diagnostic], unread: Collection[Diagnostic]) -> None:
+    def __init__(
+        self, edit: FileEdit, damage: Collection[Diagnostic], unread: Collection[Diagnostic]
+    ) -> None:
         self._edit = edit
         known = {(line.key, line.text) for line in edit.old if not line.is_valid}
         self._faulty = [line for line in edit.new if not line.is_valid and (line.key, line.text) not in known]
-        self._spare = list(self._faulty)  # each stands for one old line at most
-        self._words = {word.partition("/")[0] for line in self._faulty for word in line.words}
+        # Each stands for one old line of its block.
+        self._spare = Counter(edit.former[line.key[:-1]] for line in self._faulty if self._is_spare(line))
+        self._misread: set[Line] = set()  # the old lines for which one stands
+        joined = [line for loss in damage for line in edit.lines_of(loss) if line.form is not Form.BLOCK]
+        self._text = "".join(f" {word} " for line in (*self._faulty, *joined) for word in line.words)
         self._present = {edit.former[line.key]: line for line in edit.new}
         self._last = {line.span.file: line for line in edit.new}
         self._lacks_files = bool(unread) or any(map(looks_like_include, self._faulty))
@@ -141,28 +167,28 @@ class _Errors:
 
     def explain(self, lines: list[Line]) -> bool:
         """Tell whether an error may have made one of these old lines vanish."""
-        if any(self._is_unread(old) or self._is_still_written(old) for old in lines):
+        if any(old in self._misread or self._is_unread(old) or self._is_still_written(old) for old in lines):
             return True
-        for line in self._spare:
-            if any(self._stands_for(line, old) for old in lines):
-                self._spare.remove(line)
+        for old in lines:
+            if self._spare[old.key[:-1]]:
+                self._spare[old.key[:-1]] -= 1
+                self._misread.add(old)
                 return True
         return False
 
+    def _is_spare(self, line: Line) -> bool:
+        """A stray word is no address, and an entry that still has an old address stands for no other."""
+        if line.form is not Form.ENTRY:
+            return True
+        lost = (old.words[0].partition("/")[0] for old in self._edit.gone_beside(line))
+        return not line.text.isalpha() and not any(address in line.text for address in lost)
+
     def _is_still_written(self, old: Line) -> bool:
         value = old.words[0 if old.form is Form.ENTRY else 1 if old.form is Form.BLOCK else -1]
+        value = f" {value} " if old.form is Form.SETTING else value.partition("/")[0]  # it may be glued
         unexpanded = (line.key[:-1] for line in self._faulty if line.words[0].startswith(("$", "~")))
         places = (self._edit.former[place] for place in unexpanded)
-        return value.partition("/")[0] in self._words or any(old.key[: len(each)] == each for each in places)
-
-    def _stands_for(self, line: Line, old: Line) -> bool:
-        if self._edit.former[line.key[:-1]] != old.key[:-1]:
-            return False
-        word = line.words[0].lower()
-        if line.form is Form.ENTRY:
-            return 2 * len(word) >= len(old.words[0])  # a stray letter is no address
-        is_misspelt = word.startswith(old.words[0]) or nearest(word, [old.words[0]], LOOSE) is not None
-        return line.name == old.name or (old.form is Form.SETTING and is_misspelt)
+        return value in self._text or any(old.key[: len(each)] == each for each in places)
 
     def _is_unread(self, old: Line) -> bool:
         files = set(old.files())

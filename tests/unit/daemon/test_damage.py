@@ -106,6 +106,7 @@ DAMAGED = {
     "an invalid number that ran": shop("weight 3", "weight 1O"),
     "a misspelt address of an instance": main("192.0.2.10", "192.0.2.1O"),
     "a lost line break": shop("TCP\n waddr", "TCP waddr"),
+    "a password that is joined to its type": main("PASS\n", "PASS"),
     "a misspelt new block before running lines": shop("weight 3", "weight 3\n TCP_CHEK {\n }"),
     "a value that has lost its keyword": shop("weight 3", "3"),
     "a block that has lost its keyword": shop("virtual_server ", ""),
@@ -263,7 +264,6 @@ WOULD_FIGHT = {
     "a version": {**main("id 1", "id 1\nversion 3"), **WIEGHT},
     "a peer": {**main("id 1", "id 1\nunicast_peer {\n127.0.0.2\n}"), **WIEGHT},
     "an address": {**main("192.0.2.10", "192.0.2.99"), **WIEGHT},
-    "the address of a service": {"conf.d/blog.conf": None, **WIEGHT},
     "a renamed instance": {"main.conf": MAIN.replace("pair", "mail").replace("id 1", "id 2"), **WIEGHT},
     "a password beside a cut file": {"main.conf": MAIN.replace("secret", "another")[: MAIN.index("192.0")]},
     "a password beside a fatal line": {**NEW_PASSWORD, **shop("weight 3", "weight")},
@@ -273,6 +273,7 @@ WOULD_FIGHT = {
     },
 }
 WOULD_NOT_FIGHT = {
+    "the address of a service": {"conf.d/blog.conf": None, **WIEGHT},
     "a priority": {**main("id 1", "id 1\npriority 7"), **WIEGHT},
     "the default version": {**main("id 1", "id 1\nversion 2"), **WIEGHT},
     "a misspelt password": main("auth_pass", "auth_pas"),
@@ -296,6 +297,26 @@ def test_damage_keeps_no_generation_that_would_fight_other_nodes(edited, name):
     assert verdict.refusal
     assert bool(verdict.damage) == (name in WOULD_NOT_FIGHT)
     assert bool(verdict.lesser_evil) == verdict.is_tolerable == (name in WOULD_FIGHT and not verdict.is_final)
+
+
+@pytest.mark.parametrize(
+    ("line", "block", "is_fight"),
+    [
+        ("", "", False),
+        ("vip_bind_dev lo", "", True),
+        ('quorum_up "/bin/true addr add 192.0.2.12/32 dev lo"', "", True),
+        ('quorum_up "/bin/true mail"', "", False),
+        ("", "bgp_announcer {\nprefix 192.0.2.0/24\n}\n", True),
+        ("", "bgp_announcer {\nprefix 198.51.100.0/24\n}\n", False),
+    ],
+)
+def test_a_removed_service_is_a_fight_only_if_the_node_attracts_its_address(
+    edited, tmp_path, line, block, is_fight
+):
+    options, _, running = edited({"conf.d/new.conf": block + NEW.replace("TCP", f"TCP\n{line}") + BLOG})
+    (tmp_path / "conf.d/new.conf").write_text(block + BLOG[:-5])
+    verdict = validate_reload(options, running, load(options), is_start=True)
+    assert (bool(verdict.lesser_evil), bool(verdict.damage)) == (is_fight, not is_fight)
 
 
 @pytest.mark.parametrize("is_first", [True, False])

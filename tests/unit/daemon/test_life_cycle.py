@@ -732,6 +732,8 @@ async def test_damage_that_runs_for_the_sake_of_other_nodes_is_critical_until_it
 
     monkeypatch.setattr(sys, "argv", ["/usr/sbin/keepalived"])
     blog, shop = (service(team, 2).replace("192.0.2.10", "192.0.2.11") for team in ("blog", "shop"))
+    node.edit("blog", 1, before="bgp_announcer {\nprefix 192.0.2.10/32\n}\n")
+    assert not (await node.requests.submit(ReloadRequest()).result()).failure
     (node.directory / "team-blog.conf").write_text(blog)
     for typo, expected in (("\0\n", ["config_damaged"]), ("#\n\0\n", ["config_damaged"]), ("# none\n", [])):
         (node.directory / "team-shop.conf").write_text(shop)

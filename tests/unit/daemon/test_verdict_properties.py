@@ -192,6 +192,42 @@ def test_a_start_with_a_typo_fights_no_node_that_runs_the_intended_files(first):
     assert kept
 
 
+ANNOUNCED = (
+    PAIR.replace("127.0.0.2", "127.0.0.2\n127.0.0.3").replace("2.11", "2.11/24 dev lo")
+    + """\
+virtual_server_group web {;192.0.2.30-32 80;}
+virtual_server group web {;protocol TCP;vip_bind_dev lo;real_server 10.0.0.2 80 {;};}
+virtual_server 192.0.2.40 80 {;protocol TCP;vip_bind_dev lo;real_server 10.0.0.3 80 {;};}
+""".replace(";", "\n")
+)
+
+
+def typos_of(line):
+    """Yield what a slip makes of a line, which ends with its line feed."""
+    text = line.strip()
+    yield from ("", line * 2, line + "}\n", line.partition(" ")[2], line.replace(" {", ""))
+    yield from (start + line for start in 'i"@$#')
+    yield from (text + end for end in (" ", " {\n", " }\n", ";\n", "O\n", " ms\n"))
+    for at, character in enumerate(line):
+        if at == 0 or not character.isalpha():
+            slips = ("", "x", " ") if character.isalnum() else ("", "x", " ", ",", "=", "\xa0", "\n")
+            yield from (line[:at] + slip + line[at + 1 :] for slip in slips)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("part", range(4))
+def test_a_single_typo_is_never_a_fight(part):
+    running, lines, fights = loaded(ANNOUNCED), ANNOUNCED.splitlines(keepends=True), []
+    for number, line in list(enumerate(lines))[part::4]:
+        generated = (with_typo(line, random.Random(seed)) for seed in range(10))
+        for typo in sorted({*typos_of(line), *generated}):
+            files = loaded("".join((*lines[:number], typo, *lines[number + 1 :])))
+            validation = validate_reload(Options(), running, files, is_start=True)
+            if validation.lesser_evil or (files.config is None and not validation.damage):
+                fights.append((number, typo))
+    assert not fights, str(fights)
+
+
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(40))
 async def test_an_undone_change_returns_only_when_it_is_asked_for(seed, tmp_path):
