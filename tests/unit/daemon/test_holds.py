@@ -106,6 +106,10 @@ MOVE, RENAME = ("10 80", "10 81"), ("office", "staff")
 ADDED = "real_server 10.0.0.2", "real_server 10.0.0.3 80 {;weight 3;};real_server 10.0.0.2"
 WRONG_PORT = "TCP_CHECK {", "TCP_CHECK {;connect_port 9"
 THIRD = "vrrp_script", "vrrp_instance three {;interface lo;virtual_router_id 3;};vrrp_script"
+IDLE = "weight 1", "weight 0"
+BLOG = "virtual_server 192.0.2.11 80 {"
+SHOP = SITE[SITE.index("virtual_server") : SITE.index(BLOG)]
+OTHER = "virtual_server 192.0.2.12 443 {;protocol TCP;real_server 10.0.0.40 80 {;};};"
 # The edits that are undone, the later ones, and what may then apply the files.
 HISTORIES = {
     "a renamed list": ([STRANGER], [RENAME], "word"),
@@ -154,6 +158,47 @@ HISTORIES = {
         [WRONG_PORT],
         [("10.0.0.1", "10.0.0.5"), ("10.0.0.2", "10.0.0.6")],
         "word",
+    ),
+    "a server beside an added service whose port is corrected": (
+        [("10.0.0.1", "10.0.0.99"), (BLOG, OTHER + BLOG)],
+        [("12 443", "12 8443")],
+        "trial",
+    ),
+    "a weight beside a changed service that is replaced": (
+        [IDLE, ("algo lc", "algo sh")],
+        [("11 80", "13 443"), ("algo sh", "algo lc")],
+        "trial",
+    ),
+    "a weight beside an added entry that is corrected": ([IDLE, STRANGER], [("10.1.0.", "10.2.0.")], "trial"),
+    "a weight beside an added entry that is deleted": ([IDLE, STRANGER], [STRANGER[::-1]], "reload"),
+    "a removed line in a service that makes way for another": (
+        [("quorum 2;", "")],
+        [(SHOP.replace("quorum 2;", ""), OTHER)],
+        "reload",
+    ),
+    "a default value in a service that makes way for another": (
+        [("quorum 2", "quorum 1")],
+        [(SHOP.replace("quorum 2", "quorum 1"), OTHER.replace("TCP", "TCP;quorum 1"))],
+        "reload",
+    ),
+    "a default value in a moved service": ([("quorum 2", "quorum 1")], [MOVE], "word"),
+    "a changed line in a moved service with other servers": (
+        [("algo rr", "algo sh")],
+        [MOVE, ("10.0.0.", "10.0.1.")],
+        "word",
+    ),
+    "a removed line in a renamed instance": ([("priority 150;", "")], [("one", "first")], "word"),
+    "a removed line in an instance that makes way for another": (
+        [("priority 150;", "")],
+        [("one", "first"), ("id 1", "id 9")],
+        "reload",
+    ),
+    "a removed check in replaced servers": ([("TCP_CHECK {;};", "")], [("10.0.0.", "10.0.1.")], "word"),
+    "a weight in a replaced server": ([IDLE], [("10.0.0.1", "10.0.0.5")], "word"),
+    "the default weight in a replaced server": (
+        [("2 80 {", "2 80 {;weight 1")],
+        [("10.0.0.2", "10.0.0.5")],
+        "reload",
     ),
     "a weight that is reverted by chance": (
         [ADDED, ("weight 1", "weight 2")],
