@@ -220,7 +220,8 @@ def _changes_what_ran(edit: FileEdit, loss: Diagnostic, failing: Collection[str]
 
 def _is_misread_harmfully(edit: FileEdit, line: Line, loss: Diagnostic) -> bool:
     if line.key[:1] not in edit.old and line.parent is not None:
-        return is_about_access(loss)  # nothing of it ran, but a new service must not begin without its list
+        # Nothing of it ran here, but a new or moved service must not begin without its list.
+        return is_about_access(loss) or (not ACCESS_KEYWORDS.isdisjoint(line.words) and edit.loses_list)
     if _is_lost_include(edit, line):
         return True
     if loss.drops_block and line.form is not Form.BLOCK and line.parent is not None:

@@ -106,6 +106,9 @@ DAMAGED = {
     "an invalid number that ran": shop("weight 3", "weight 1O"),
     "a misspelt address of an instance": main("192.0.2.10", "192.0.2.1O"),
     "a lost line break": shop("TCP\n waddr", "TCP waddr"),
+    "a lost line break in a moved service": {
+        "conf.d/shop.conf": SHOP.replace("TCP\n waddr", "TCP waddr").replace("10 80", "10 81")
+    },
     "a password that is joined to its type": main("PASS\n", "PASS"),
     "a misspelt new block before running lines": shop("weight 3", "weight 3\n TCP_CHEK {\n }"),
     "a value that has lost its keyword": shop("weight 3", "3"),

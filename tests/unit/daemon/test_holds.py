@@ -97,7 +97,7 @@ def files(text):
 SITE = """allow_address_group office {;10.7.0.0/16;};allow_address_group all {;0.0.0.0/0;}
 vrrp_script app {;script /bin/true;}
 vrrp_instance one {;interface lo;virtual_router_id 1;priority 150;track_script {;};}
-vrrp_instance two {;interface lo;virtual_router_id 2;priority 110;}
+vrrp_instance two {;interface lo;virtual_router_id 2;priority 110;virtual_ipaddress {;192.0.2.7;};}
 virtual_server 192.0.2.10 80 {;protocol TCP;lb_algo rr;quorum 2;waddr_group_name office
 real_server 10.0.0.1 80 {;weight 1;TCP_CHECK {;};};real_server 10.0.0.2 80 {;TCP_CHECK {;};};}
 virtual_server 192.0.2.11 80 {;protocol TCP;lb_algo lc;};"""
@@ -199,6 +199,14 @@ HISTORIES = {
         [("2 80 {", "2 80 {;weight 1")],
         [("10.0.0.2", "10.0.0.5")],
         "reload",
+    ),
+    "a number that gains a comma": ([("weight 1", "weight 5")], [("weight 5", "weight 5,")], "word"),
+    "an entry that gains a host's prefix": ([("0.0/16", "0.0/16;10.1.0.1")], [("1.0.1", "1.0.1/32")], "word"),
+    "an entry with a corrected prefix": ([STRANGER], [("/24", "/28")], "reload"),
+    "an address that gains an interface": (
+        [("192.0.2.7", "192.0.2.7;192.0.2.8")],
+        [("192.0.2.8", "192.0.2.8 dev lo")],
+        "word",
     ),
     "a weight that is reverted by chance": (
         [ADDED, ("weight 1", "weight 2")],
