@@ -69,15 +69,20 @@ class Faults:
         self.environment.sandbox.disk.is_full = True
         self._record_action("the disk is full")
 
+    def make_disk_read_only(self) -> None:
+        """Like `fill_disk`, but the daemon cannot remove files either."""
+        self.environment.sandbox.disk.is_read_only = True
+        self._record_action("the disk is read-only")
+
     def slow_disk(self, seconds: float) -> None:
         """Let the daemon wait for this much virtual time whenever it awaits the saving of its state."""
         self.environment.sandbox.disk.delay = seconds
         self._record_action(f"a write takes {seconds:g} s")
 
     def recover_disk(self) -> None:
-        """End `fill_disk` and `slow_disk`."""
+        """End `fill_disk`, `make_disk_read_only` and `slow_disk`."""
         disk = self.environment.sandbox.disk
-        disk.is_full = False
+        disk.is_full = disk.is_read_only = False
         disk.delay = 0.0
         self._record_action("the disk works")
 
