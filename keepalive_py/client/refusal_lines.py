@@ -27,13 +27,16 @@ def refusal_lines(config: Json) -> Iterator[str]:
 def hold_lines(config: Json) -> Iterator[str]:
     """Describe the files that are on hold: they are damaged, or were undone or rolled back.
 
-    A restart does not apply such files.
+    A restart does not apply such files, provided that the daemon could save that.
     """
     causes = {}
     for hold in config.get("holds", ()):
         causes[", ".join(hold["files"])] = hold["cause"].replace("_", " ")
-    is_saved = config["generation"] is not None
-    restart = "does not run the files" if is_saved else "may run the files, because no generation is saved"
+    restart = "does not run the files"
+    if config["generation"] is None:
+        restart = "may run the files, because no generation is saved"
+    elif not config.get("is_saved", True):  # 0.11.0 does not tell
+        restart = "may run the files, because the state directory cannot be written"
     for files, cause in causes.items():
         yield f"on hold    {files} ({cause}): a restart {restart}"
 
