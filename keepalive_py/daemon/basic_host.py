@@ -7,6 +7,7 @@ adds the methods of a load balancer, and explains the rule.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.known_blocks import KnownBlocks
@@ -27,15 +28,22 @@ from keepalive_py.system.accounts import Account, account
 from keepalive_py.system.process import go_realtime
 from keepalive_py.vrrp.host import VrrpHost
 
+if TYPE_CHECKING:
+    from keepalive_py.daemon.reload.candidate import Candidate, CandidateVersion
+
 __all__ = ["BasicHost"]
 
 
 class BasicHost(VrrpHost):
     def load_config(
-        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+        self,
+        options: Options,
+        capture: ConfigSnapshot | None = None,
+        known: KnownBlocks | None = None,
+        candidate: Candidate | CandidateVersion | None = None,
     ) -> LoadedConfig:
         """Load the configuration. It has the paths and listening addresses that the components use."""
-        return load(options, capture, known)
+        return load(options, capture, known, candidate)
 
     def create_engine(self, options: Options, credentials: ScriptCredentials) -> Engine:
         """Create the engine that runs the checks, and all scripts but those of `create_launcher`."""

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic
-from keepalive_py.config.language.source import SourceProblem
+from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.sources.files import FileSystem
@@ -42,6 +42,7 @@ class CheckoutFiles:
     def __init__(self, directory: str, *, reaches: bool = False) -> None:
         self.directory = directory
         self._reaches = reaches
+        self._files: Source = FileSystem()
 
     def path(self, path: str) -> str:
         """Return the path to open for a path that the configuration names."""
@@ -63,7 +64,7 @@ class CheckoutFiles:
         return directory + match[1] if match else path
 
     def read(self, path: str) -> bytes | SourceProblem:
-        return FileSystem().read(self.path(path))
+        return self._files.read(self.path(path))
 
     def glob(self, pattern: str) -> list[str]:
-        return FileSystem().glob(self.pattern(pattern))
+        return self._files.glob(self.pattern(pattern))

@@ -10,6 +10,7 @@ name into its path, and returns any other path as it is.
 
 from __future__ import annotations
 
+import copy
 import json
 import os
 import re
@@ -20,12 +21,14 @@ from typing import Any, Final
 
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.loading import main_directory, node_of
+from keepalive_py.daemon.reload.candidate import Candidate, CandidateVersion
+from keepalive_py.daemon.reload.loading import main_directory, node_of, source_with
 from keepalive_py.daemon.reload.rendering import render_limited
+from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles
 from keepalive_py.sources.paths import absolute_path
 from keepalive_py.sources.registered import TemplateInputs
-from keepalive_py.sources.rendered import SUFFIXES, find_template
+from keepalive_py.sources.rendered import SUFFIXES, Rendered, find_template
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.text import encode_text
 
@@ -120,6 +123,25 @@ class Checkout(CheckoutFiles):
         state = state_directory(options, environment={}).path  # not one that systemd has given this process
         rendered = render_limited(options.template, options.values, node_of(options), state, inputs)
         return rendered.among(self)  # all other files come from this checkout
+
+    def source_with(self, candidate: Candidate | CandidateVersion, options: Options) -> Source:
+        """Return what `source` would after the candidate is installed."""
+        installed = copy.copy(self)
+        installed._files = candidate
+        installed._texts = {path: text for path, text in self._texts.items() if not candidate.replaces(path)}
+        source = source_with(candidate, options, self.source(options))
+        return source.among(installed) if isinstance(source, Rendered) else installed
+
+    def with_own_patterns(self, snapshot: ConfigSnapshot) -> ConfigSnapshot:
+        """Add each pattern as it reads in this directory, because a rollout compares it with paths there."""
+        own = {self.pattern(pattern): paths for pattern, paths in snapshot.matches.items()}
+        return replace(snapshot, matches={**snapshot.matches, **own})
+
+    def with_written_patterns(self, snapshot: ConfigSnapshot) -> ConfigSnapshot:
+        """Give each pattern of the files the paths that a rollout has found for it in this directory."""
+        matches = snapshot.matches
+        written = {pattern: matches.get(self.pattern(pattern), paths) for pattern, paths in matches.items()}
+        return replace(snapshot, matches=written)
 
     def read(self, path: str) -> bytes | SourceProblem:
         if path in self._texts:

@@ -159,7 +159,9 @@ class EtcdModel:
         return {"result": {"TTL": self._leases[body["ID"]]}}
 
     def _lease_timetolive(self, body: Json) -> Json:
-        return {"TTL": self._leases.get(body["ID"], -1)}
+        if body["ID"] not in self._leases:
+            return {"TTL": -1}
+        return {"TTL": max(0, int(self._ends[body["ID"]] - asyncio.get_running_loop().time()))}
 
     def _lease_revoke(self, body: Json) -> Json:
         if self._leases.pop(body["ID"], None) is None:

@@ -36,6 +36,7 @@ from keepalive_py.config.model import Mail as MailSettings
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.host import Host
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.candidate import Candidate, CandidateVersion
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.interface import Dataplane
@@ -193,9 +194,13 @@ class SimulatedHost(Host):
     # Files.
 
     def load_config(
-        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+        self,
+        options: Options,
+        capture: ConfigSnapshot | None = None,
+        known: KnownBlocks | None = None,
+        candidate: Candidate | CandidateVersion | None = None,
     ) -> LoadedConfig:
-        return self.confine(loaded(options, known, capture, self.environment.checkout))
+        return self.confine(loaded(options, known, capture, self.environment.checkout, candidate))
 
     def confine(self, ready: LoadedConfig) -> LoadedConfig:
         """Make a loaded configuration safe to run in a test, and remember its names for the assertions."""

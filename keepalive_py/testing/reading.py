@@ -23,6 +23,7 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords
+from keepalive_py.daemon.reload.candidate import Candidate, CandidateVersion
 from keepalive_py.daemon.reload.history import choose_at_start
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.daemon.reload.loading import (
@@ -50,6 +51,7 @@ def loaded(
     known: KnownBlocks | None = None,
     capture: ConfigSnapshot | None = None,
     checkout: Checkout | None = None,
+    candidate: Candidate | CandidateVersion | None = None,
 ) -> LoadedConfig:
     """Load the configuration without script security: check scripts run as the user of the test.
 
@@ -57,7 +59,11 @@ def loaded(
     `known` is a cache of parsed virtual servers from an earlier loading.
     """
     begun = time.time_ns()
-    source: Source | None = checkout.source(options) if checkout and capture is None else None
+    source: Source | None = None
+    if checkout and capture is not None:
+        capture = checkout.with_written_patterns(capture)
+    elif checkout:
+        source = checkout.source_with(candidate, options) if candidate else checkout.source(options)
     parsed, snapshot = read_recorded(options, capture, known or KnownBlocks(), source)
     parsed = without_disabled_parts(parsed, options)
     return LoadedConfig(
@@ -67,7 +73,7 @@ def loaded(
         # Watch the checkout for changes, in place of /etc/keepalived.
         watched=tuple(map(checkout.pattern, parsed.watched)) if checkout else parsed.watched,
         known=parsed.known,
-        capture=snapshot,
+        capture=checkout.with_own_patterns(snapshot) if checkout else snapshot,
         begun=begun,
         lacks_main_file=parsed.config is None and lacks_main_file(options, snapshot),
     )
@@ -99,9 +105,12 @@ def load_for_start(options: Options, checkout: Checkout, *, strict: bool) -> Loa
     files = load_runnable(options, checkout, strict=strict)
 
     def load(
-        options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+        options: Options,
+        capture: ConfigSnapshot | None = None,
+        known: KnownBlocks | None = None,
+        candidate: Candidate | CandidateVersion | None = None,
     ) -> LoadedConfig:
-        return files if capture is None else loaded(options, known, capture, checkout)
+        return files if capture is None else loaded(options, known, capture, checkout, candidate)
 
     return choose_at_start(options, state_directory(options, {}), load)
 

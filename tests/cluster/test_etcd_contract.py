@@ -129,6 +129,16 @@ async def test_leases(store):
     assert [await client.renew_lease(lease) for lease in (short, lasting)] == [False, True]
 
 
+async def test_the_time_of_a_lease_runs_out_until_it_is_renewed(store):
+    client = store.client
+    lease = await client.grant_lease(60)
+    async with asyncio.timeout(30):
+        while await client.time_left(lease) > 57:  # noqa: ASYNC110
+            await asyncio.sleep(0.1)
+    await client.renew_lease(lease)
+    assert await client.time_left(lease) > 57
+
+
 async def test_a_full_store_reads_renews_and_deletes(store):
     client = store.client
     lease = await client.grant_lease(60)

@@ -191,7 +191,11 @@ class Load(Protocol):
     """Loads the files or a saved configuration, as `load` does."""
 
     def __call__(
-        self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
+        self,
+        options: Options,
+        capture: ConfigSnapshot | None = None,
+        known: KnownBlocks | None = None,
+        candidate: Candidate | CandidateVersion | None = None,
     ) -> LoadedConfig: ...
 
 
@@ -207,7 +211,7 @@ def load(
     stays the same object, and a reload can compare by identity.
     """
     begun = time.time_ns()
-    source = source_with(candidate, options) if candidate else None
+    source = source_with(candidate, options, source_of(options)) if candidate else None
     loaded, recorded = read_recorded(options, capture, known, source)
     vetted = apply_options_and_vet(loaded, options)
     if capture is None:
@@ -353,9 +357,8 @@ def source_of(options: Options) -> Source:
     return render_limited(options.template, options.values, node_of(options), state).among(files)
 
 
-def source_with(candidate: Candidate | CandidateVersion, options: Options) -> Source:
-    """Return the same as `source_of` would after the candidate is installed."""
-    present = source_of(options)
+def source_with(candidate: Candidate | CandidateVersion, options: Options, present: Source) -> Source:
+    """Return what the source `present` would be after the candidate is installed."""
     if not isinstance(present, Rendered) or options.template is None:
         return candidate
     from keepalive_py.config.language.characters import NotUtf8, clean_text
