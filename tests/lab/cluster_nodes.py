@@ -1,4 +1,4 @@
-"""Nodes of a cluster: daemons in this process, each with a table in memory or one of the kernel."""
+"""Daemons in this process and in real time, for tests that need a real etcd. Others use `mock_cluster`."""
 
 from __future__ import annotations
 

@@ -7,10 +7,10 @@ import socket
 import subprocess
 
 import pytest
-from lab.cluster_nodes import SERVERS, Node
+from lab.cluster_nodes import SERVERS, SERVICE
 
 from keepalive_py.lab.waiting import eventually
-from keepalive_py.testing import Options, run_daemon
+from keepalive_py.testing import run_daemon
 
 A = "10.0.0.1"
 HAPROXY = {
@@ -54,10 +54,8 @@ async def test_no_plain_commands_serve_a_server_that_haproxy_keeps_out(haproxy, 
         row = next(csv.DictReader(haproxy("show stat").splitlines()))
         return row["status"] not in ("MAINT", "DRAIN") and row["weight"] != "0"
 
-    options = Options(control=str(tmp_path / "control.sock"))
-    async with run_daemon(SERVERS, options=options, directory=tmp_path) as daemon:
-        node = Node("lb", tmp_path, daemon)
-        store = node.daemon.balancer.overrides
+    async with run_daemon(SERVERS, directory=tmp_path) as node:
+        store = node.balancer.overrides
         for commands in (each for count in (1, 2, 3) for each in itertools.product(HAPROXY, repeat=count)):
             await store.delete(list(store.overrides), "the test")
             haproxy("set server b/s state ready; set weight b/s 1")
@@ -67,6 +65,6 @@ async def test_no_plain_commands_serve_a_server_that_haproxy_keeps_out(haproxy, 
                 if word == "enable" and haproxy("show servers state b").splitlines()[2].split()[6] == "0":
                     haproxy("set weight b/s 1")  # with nothing else to end, our `enable` ends the weight
                 haproxy(HAPROXY[command])
-            serves = bool((await node.table()).get(f"{A}:80"))
+            serves = bool((await node.table())[SERVICE].get(f"{A}:80"))
             # HAProxy's counterpart of `undrain` also ends a disable, and its drain replaces one.
             assert serves == state() or (not serves and "disable" in commands), commands

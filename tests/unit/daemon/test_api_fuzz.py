@@ -220,7 +220,7 @@ async def ask_at_random(api: Api, scale: int) -> Counter[tuple[str, int]]:
     assert api.mistakes == []
     while orders := await api.orders():  # one may take others back with it: those of the same server
         first = orders[0]
-        query = urlencode({name: first[name] for name in ("server", "service") if first[name]})
+        query = urlencode({name: first[name] for name in ("server", "service", "reason") if first[name]})
         status, _ = await api.ask("DELETE", f"/v1/overrides?{query}", b"")
         assert status == 200 or first["expires_at"], first  # its time may be over just now
         assert first not in await api.orders()
