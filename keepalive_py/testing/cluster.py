@@ -61,8 +61,9 @@ async def run_cluster(
 ) -> AsyncIterator[Cluster]:
     """Run the nodes of a cluster until the end of the block. The arguments are those of `run_pair`.
 
-    Each node gets a copy of the main file's directory, without hidden entries, as its `/etc/keepalived`. So
-    edits and rollouts change no file of the test. A node's name is also its host name in etcd.
+    Each node gets a copy of the main file's directory, without hidden entries and virtual environments, as
+    its `/etc/keepalived`. So edits and rollouts change no file of the test, and a relative `include` cannot
+    leave that directory. A node's name is also its host name in etcd.
 
     The etcd in memory replies at once, and asks for no certificate or password.
     """
@@ -95,5 +96,6 @@ def _install(source: ConfigSource, target: Path, nodes_directory: Path) -> Path:
 
 def _is_copied(path: Path, nodes_directory: Path) -> bool:
     if path.is_dir():
-        return not path.name.startswith(".") and not path.samefile(nodes_directory)
+        is_foreign = path.name.startswith(".") or (path / "pyvenv.cfg").exists()
+        return not is_foreign and not path.samefile(nodes_directory)
     return not path.name.startswith(".") and path.is_file()

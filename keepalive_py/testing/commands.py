@@ -7,20 +7,23 @@ during such waits, and several commands run in a reproducible order.
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import io
 import socket
 import sys
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from keepalive_py.cli import ctl
 from keepalive_py.system import waits
 from keepalive_py.testing.sandbox import Sandbox, inside
 
 __all__ = ["CommandResult", "run_command"]
+
+FILE_OPTIONS: Final = ("file", "use_file", "extra_file", "template", "values", "into", "target")
 
 
 @dataclass(frozen=True)
@@ -32,12 +35,23 @@ class CommandResult:
     stderr: str
 
 
-async def run_command(words: Sequence[str], control: str, sandbox: Sandbox) -> CommandResult:
-    """Run a command on the daemon with the socket `control`. A cancellation reaches it as Ctrl-C does."""
+async def run_command(
+    words: Sequence[str], control: str, sandbox: Sandbox, own_path: Callable[[str], str]
+) -> CommandResult:
+    """Run a command on the daemon with the socket `control`. A cancellation reaches it as Ctrl-C does.
+
+    `own_path` returns the node's file for a path in /etc/keepalived, and any other path as it is.
+    """
+
+    def use_own_files(arguments: argparse.Namespace) -> None:
+        for option in FILE_OPTIONS:
+            if isinstance(value := getattr(arguments, option, None), str):
+                setattr(arguments, option, own_path(value))
+
     name = "".join(ctl.command_words(words)[:1])
     if name in ctl.HOST_COMMANDS:
         raise ValueError(f"`{name}` works on the real host, so the test kit does not run it")
-    command = _Command(["--control", control, *words], sandbox)
+    command = _Command(["--control", control, *words], sandbox, use_own_files)
     try:
         while command.take_turn():
             await command.wait()
@@ -52,7 +66,8 @@ async def run_command(words: Sequence[str], control: str, sandbox: Sandbox) -> C
 class _Command(waits.Waiter):
     """A command in its thread. The methods of `Waiter` run there, and the others in the loop's thread."""
 
-    def __init__(self, words: Sequence[str], sandbox: Sandbox) -> None:
+    def __init__(self, words: Sequence[str], sandbox: Sandbox, adapt: ctl.Adapt) -> None:
+        self._adapt = adapt
         self.error: type[BaseException] | None = None  # raised in the command when its wait ends
         self._loop = asyncio.get_running_loop()
         self._outputs = [io.TextIOWrapper(io.BytesIO(), "utf-8", write_through=True) for _ in range(2)]
@@ -102,7 +117,7 @@ class _Command(waits.Waiter):
         status = ctl.EXIT_INTERNAL
         try:
             with inside(sandbox):
-                status = ctl.main(words)
+                status = ctl.main(words, self._adapt)
         except SystemExit as end:  # from argparse
             status = int(end.code or 0)
         finally:

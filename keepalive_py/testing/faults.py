@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint
 from keepalive_py.system.atomic_write import write_atomic
@@ -54,7 +55,13 @@ class Faults:
         self._record_action(text)
 
     def fail_etcd(self) -> None:
-        """Cut this node off from the etcd in memory. Its requests time out, and it goes on forwarding."""
+        """Cut this node off from the etcd in memory. Its requests time out, and it goes on forwarding.
+
+        Raises RuntimeError if the node uses an `endpoint` of the test's own.
+        """
+        block = cluster_of(self.environment.programs.config.extensions)
+        if block is not None and self.environment.has_own_etcd(block):
+            raise RuntimeError("this node uses the test's own etcd: stop that one instead")
         self.environment.etcd_link.is_cut = True
         self._record_action("etcd is cut off")
 

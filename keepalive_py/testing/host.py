@@ -145,6 +145,9 @@ class InProcessEnvironment:
     def confinement(self) -> Confinement:
         return Confinement(self.sandbox, self.directory, self.checkout, node=self.records.node)
 
+    def has_own_etcd(self, block: Cluster) -> bool:
+        return any(may_reach_url(self.sandbox, url) for url in block.endpoints)
+
     def cancel_withdrawal(self) -> None:
         if self.withdrawal is not None:
             self.withdrawal.cancel()
@@ -364,7 +367,7 @@ class SimulatedHost(Host):
     def open_gateway(self, block: Cluster) -> Gateway:
         """Use the etcd in memory, unless the test provides a member."""
         environment = self.environment
-        if any(may_reach_url(environment.sandbox, url) for url in block.endpoints):
+        if environment.has_own_etcd(block):
             return ConfinedGateway(block, environment.sandbox)
         return MemoryGateway(block, environment.etcd, environment.etcd_link, environment.sandbox)
 

@@ -17,13 +17,13 @@ while its partner serves is a warning.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.vrrp_trackers import WEIGHT_ADVICE
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.system import clocks
 from keepalive_py.vrrp.component import InstanceView, VrrpComponent
 
 __all__ = ["VrrpProblems"]
@@ -107,7 +107,7 @@ def _is_recent(at: float) -> bool:
     A time far in the future does not count either: it was recorded before the clock was set back. If such
     adverts are still arriving, the next one records a correct time.
     """
-    return abs(time.time() - at) < REFUSAL_TIME
+    return abs(clocks.now() - at) < REFUSAL_TIME
 
 
 def _advert_problems(status: Mapping[str, Any], where: str) -> Iterator[Problem]:

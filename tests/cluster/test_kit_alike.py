@@ -108,6 +108,8 @@ async def take(step, node, status_of):
         if step.action == "put":
             node.config_file.with_name("web.conf").write_text(shared_text(step.value))
         return await status_of(node, ["cluster", "config", step.action])
+    elif step.action == "maintain":
+        return await status_of(node, ["cluster", "may-stop"])
     elif step.action == "deploy":
         return await status_of(node, [*words_of(step._replace(action="drain")), "--wait", "20s"])
     else:
@@ -162,6 +164,7 @@ async def expect_views(nodes, expected, step):
 async def test_a_history_has_the_same_results(seed, etcd, tmp_path_factory):
     directory = tmp_path_factory.mktemp("alike")  # a short name, because the path of a socket is limited
     history = [Step(0, NODES[0], "put", value=FIRST_WEIGHT), *history_of(seed)]
+    history.insert(1, Step(0, NODES[1], "maintain"))
     (_, first_views), *results = await results_in_the_kit(history, directory / "kit")
     async with contextlib.AsyncExitStack() as stack:
         nodes = {name: RealNode(name, directory / name, etcd.urls[0]) for name in NODES}

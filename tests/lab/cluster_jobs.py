@@ -101,7 +101,8 @@ class Violation(NamedTuple):
 def generate(seed):
     chance = random.Random(seed)
     # Each history has only some kinds of steps, so that those meet often.
-    jobs = chance.sample(["drain", "disable", "weight", "weight", "deploy", "put", "undo"], 3) + ["enable"]
+    jobs = chance.sample(["drain", "disable", "weight", "weight", "deploy", "put", "undo"], 3)
+    jobs += ["enable", *["maintain"] * (chance.random() < 0.3)]
     faults = chance.sample(["stop", "kill", "cut", "lose", "fill", "slow"], 2) + ["repair"]
     local, timed, hanging = (chance.choice([0, 0.4]) for _ in range(3))
     history = []
@@ -121,6 +122,8 @@ def generate(seed):
         values = {"weight": [0, 0, 1, 2], "put": range(11, 99), "slow": [0.3, 1]}
         if action in values:
             step = step._replace(value=chance.choice(values[action]))
+        if action == "maintain":
+            step = step._replace(person=chance.choice(PEOPLE))
         if action == "lose":
             step = step._replace(server=chance.choice(SERVERS))
         history.append(step)
@@ -176,7 +179,10 @@ class Run:
             elif step.node not in self.stopped and (
                 step.person not in self.jobs or self.jobs[step.person].done()
             ):
-                job = {"deploy": self.deploy, "put": self.publish, "undo": self.publish}.get(step.action)
+                if step.person in self.jobs:
+                    self.jobs[step.person].result()
+                jobs = {"deploy": self.deploy, "maintain": self.maintain}
+                job = (jobs | {"put": self.publish, "undo": self.publish}).get(step.action)
                 self.jobs[step.person] = asyncio.create_task((job or self.give_order)(step))
         await self.cluster.advance(SPREAD_TIME)
         await self.check_the_end()
@@ -208,8 +214,8 @@ class Run:
         node.recover_disk()
         node.recover_etcd()
         await node.start()
-        for server in set(SERVERS) - self.restarting:
-            node.recover(server)
+        for server in SERVERS:
+            (node.fail if server in self.restarting else node.recover)(server)
         if name in self.stopped | self.cut | self.slow | {each for each, _ in self.lost}:
             self.unsettle(name, RETURN_TIME)
         self.lost -= {(name, server) for server in SERVERS}
@@ -281,15 +287,27 @@ class Run:
                     text = f"{name} sends clients to {server} after `drain --wait`"
                     self.violate("wait", text, *missing, *self.orders.circumstances[name, server])
             self.restarting.add(server)
-            self.cluster.fail(server)
+            for name in set(NODES) - self.stopped:  # `repair` tells the others
+                self.cluster[name].fail(server)
             await asyncio.sleep(4)
             self.restarting.discard(server)
             self.unsettle(server, RETURN_TIME)
             for name in NODES:
-                if (name, server) not in self.lost:
+                if (name, server) not in self.lost and name not in self.stopped:
                     self.cluster[name].recover(server)
             await asyncio.sleep(3)
         await self.give_order(step._replace(action="enable", hang_up=0))
+
+    async def maintain(self, step):
+        """Drain a node, or only its address, for a while."""
+        target = ["--node", "--lock-timeout", "10s"] if step.person == PEOPLE[0] else ["--vip", VIP]
+        result = await self.command(step, "drain", *target, "--reason", step.person, "--wait", "20s")
+        if result is not None and result.status == 0 and step.node in await self.cluster.holders(VIP):
+            self.violate("wait", f"{step.node} announces the address after `drain {target[0]} --wait`")
+        await asyncio.sleep(4)
+        if step.node not in self.stopped:
+            target = target[: 1 if target[0] == "--node" else 2]
+            await self.command(step._replace(hang_up=0), "undrain", *target, "--reason", step.person)
 
     async def publish(self, step):
         before, earlier = self.file_weight, self.earlier_weight

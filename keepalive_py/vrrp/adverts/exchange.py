@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
 from keepalive_py.errors import WireError
 from keepalive_py.net import Address, Family
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.system.log import LogOnce
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.actions import InterfaceState, Link
@@ -221,7 +221,7 @@ class AdvertExchange:
             port.foreign_advert = {
                 "address": str(packet.source),
                 "virtual_address": str(advert.addresses[0]),
-                "at": round(time.time(), 3),
+                "at": round(clocks.now(), 3),
             }
         elif port.foreign_advert.get("address") == str(packet.source):
             port.foreign_advert = {}  # this sender is no longer foreign
@@ -249,14 +249,14 @@ class AdvertExchange:
         if refused.counter:  # only some kinds of error also have a counter for each router
             counters = router.statistics
             setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
-        port.refused_monotonic = time.monotonic()
+        port.refused_monotonic = clocks.monotonic()
         _, has_our_address = _match_with_router(port, packet)
         source = str(packet.source)
         reason = str(refused)
         port.refused = {
             "address": source,
             "reason": reason,
-            "at": round(time.time(), 3),
+            "at": round(clocks.now(), 3),
             "has_our_address": has_our_address,
         }
         name = router.settings.name

@@ -7,10 +7,9 @@ tells the main process of changes through `notify`.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Mapping
 
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.vrrp import messages
 from keepalive_py.vrrp.actions import InterfaceState
 from keepalive_py.vrrp.adverts.exchange import AdvertExchange
@@ -95,8 +94,8 @@ class RouterHost:
         `detail` is a text that adds to `reason`, such as the description of a fault.
         """
         port = self._ports[router.settings.name]
-        port.changed_at = time.time()
-        port.changed_monotonic = time.monotonic()
+        port.changed_at = clocks.now()
+        port.changed_monotonic = clocks.monotonic()
         port.restart_listening()  # only silence from now on shows that no other node is master
         port.reason = reason.value + (f" ({detail})" if detail else "")
         is_initial = reason is Reason.START and router.state is not RouterState.MASTER

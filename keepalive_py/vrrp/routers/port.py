@@ -11,12 +11,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.system import log
+from keepalive_py.system import clocks, log
 from keepalive_py.vrrp.adverts.sockets import Endpoint, Sender
 from keepalive_py.vrrp.adverts.transport import AdvertWriter
 from keepalive_py.vrrp.event_loop import MovableTimer, VrrpLoop
@@ -77,8 +76,8 @@ class Port:
 
         # `RouterHost` sets these at each change of state. After a restart, `saved` restores them and
         # `sequence`.
-        self.changed_at = time.time()
-        self.changed_monotonic = time.monotonic()
+        self.changed_at = clocks.now()
+        self.changed_monotonic = clocks.monotonic()
         self.reason = ""
 
         # `Speaker` sets these whenever it evaluates the router's trackers and faults.

@@ -9,11 +9,11 @@ none of our addresses. `port.listens_since` is infinity while the router cannot 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Any
 
+from keepalive_py.system import clocks
 from keepalive_py.vrrp.interface.host_interfaces import HostInterfaces
 from keepalive_py.vrrp.interface.wanted import STATIC
 from keepalive_py.vrrp.protocol.router import VirtualRouter
@@ -35,7 +35,7 @@ def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
     return {
         "instance": settings.name,
         "state": router.state.name,
-        "age_seconds": round(time.monotonic() - port.changed_monotonic, 3),
+        "age_seconds": round(clocks.monotonic() - port.changed_monotonic, 3),
         "changed_at": round(port.changed_at, 3),
         "reason": port.reason,
         "priority": settings.priority,
@@ -84,7 +84,7 @@ def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
 
 def _master_has_rival(port: Port, now: float, timeout: float) -> bool:
     """Tell whether a second master shows by its adverts or ARP, or by refused adverts with our addresses."""
-    is_recent = time.monotonic() - port.refused_monotonic < timeout
+    is_recent = clocks.monotonic() - port.refused_monotonic < timeout
     has_refused_rival = port.refused.get("has_our_address") and is_recent
     return bool(has_refused_rival or port.router.as_master.rival.evidence(now))
 

@@ -232,3 +232,32 @@ async def test_the_example_of_the_guide_passes(mock_cluster, monkeypatch):
     blocks = re.findall(r"(?s)```python\n(.*?)```", (root / "docs/testing-nodes.md").read_text())
     exec(next(block for block in blocks if "mock_cluster" in block), names := {"Path": Path})  # noqa: S102
     await names["test_a_node_without_etcd_misses_a_drain"](mock_cluster)
+
+
+async def test_commands_read_and_edit_the_files_of_their_node(cluster):
+    node = cluster["lb1"]
+    assert (await node.ctl("config", "validate", node.config_file)).status == 0
+    assert VIP in (await node.ctl("config", "export")).stdout
+    assert (await node.ctl("config", "remove-server", A, "--service", f"{VIP}:80")).status == 0
+    texts = [each.config_file.with_name("web.conf").read_text() for each in cluster]
+    assert ["10.0.0.1" in text for text in texts] == [False, True, True]
+
+
+async def test_a_healthy_node_can_be_drained(cluster):
+    assert (await cluster["lb1"].ctl("cluster", "may-stop")).status == 0
+    assert (await cluster["lb1"].ctl("drain", "--node", "--wait", "1m")).status == 0
+    assert list(await cluster.reached(VIP)) == ["lb2", "lb3"]
+
+
+async def test_the_age_of_a_vrrp_state_follows_the_virtual_clock(mock_daemon):
+    address = "virtual_ipaddress {\n192.0.2.10\n}\n"
+    lb = await mock_daemon(f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 5\n{address}}}\n")
+    await lb.advance(300)
+    assert " 4m 5" in (await lb.ctl("vrrp")).stdout
+
+
+async def test_only_the_etcd_in_memory_can_be_cut_off(mock_daemon, scripted_server):
+    server = await scripted_server("http")
+    lb = await mock_daemon(f"{SERVICE}cluster {{\nendpoint http://127.0.0.1:{server.port}\n}}\n")
+    with pytest.raises(RuntimeError, match="own etcd"):
+        lb.fail_etcd()
