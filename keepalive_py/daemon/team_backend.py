@@ -154,13 +154,12 @@ class TeamBackend:
 
     async def create_override(self, request: Mapping[str, Any], by: str) -> Json:
         _require_server(request)
-        created = await self._backend.override_requests(self._names).create(request, by)
-        # `peer_warning` says whether other nodes, which lack this override, may get the same clients.
-        return {**created, **self._backend.peer_warning()}
+        return await self._backend.override_server(request, by, self._names)
 
     async def delete_override(self, request: Mapping[str, Any], by: str) -> Json:
         _require_server(request)
         deleted = await self._backend.override_requests(self._names).delete(request, by)
+        # `peer_warning` says whether other nodes, which lack this change, may get the same clients.
         return {**deleted, **self._backend.peer_warning()}
 
 

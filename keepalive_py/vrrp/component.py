@@ -36,6 +36,7 @@ from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem
 from keepalive_py.system import clocks, identity, late_imports, log, succession
+from keepalive_py.system.accepted import droppable
 from keepalive_py.system.process import OwnProcess
 from keepalive_py.system.python_lacks import lack_of_instance
 from keepalive_py.system.state_directory import StateDirectory
@@ -233,12 +234,16 @@ class VrrpComponent(Component):
 
     @contextlib.contextmanager
     def offering(self, names: Sequence[str]) -> Iterator[None]:
-        """Offer these instances during the block: a master serves until a fit peer takes over."""
+        """Offer these instances during the block: a master serves until a fit peer takes over.
+
+        The request that waits for that peer is dropped if its caller leaves.
+        """
         self._offering.append(names)
         self.wake()
         self._request_status()
         try:
-            yield
+            with droppable():
+                yield
         finally:
             self._offering.remove(names)
             self.wake()

@@ -49,7 +49,6 @@ RETURN_TIME = 15.0  # s in which a node follows etcd again, and has checked its 
 KNOWN = {
     ("last server", "given on another node"),
     ("wait", "the node is missing"),
-    ("effect", "its caller has hung up"),
     ("effect", "a local order lies over a shared one"),
     ("effect", "a local order was ended on another node"),
 }

@@ -14,7 +14,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.application import Api, HttpApplication, error_response
 from keepalive_py.control.http.caller import Caller, peer_of
-from keepalive_py.control.http.connection_limits import Connection, ConnectionLimiter
+from keepalive_py.control.http.connection_limits import Connection
 from keepalive_py.control.http.errors import ApiError, ErrorFunction
 from keepalive_py.control.resources import RESOURCES as RESOURCES
 from keepalive_py.net import Endpoint, Family
@@ -26,6 +26,7 @@ KEEPALIVE_TIMEOUT: Final = 15.0  # seconds between two requests of a connection
 MAX_LINE_LENGTH: Final = 8190  # bytes of the request line, and of one header field
 MAX_HEAD_BYTES: Final = 8192
 SHUTDOWN_TIMEOUT: Final = 0.2  # seconds for requests in progress
+CHANGE_TIMEOUT: Final = 5.0  # seconds for those of them that have begun a change
 
 Handler = Callable[[Any], Awaitable[web.StreamResponse]]
 
@@ -34,10 +35,11 @@ class Server:
     """A running HTTP server."""
 
     def __init__(
-        self, runner: web.AppRunner, limiter: ConnectionLimiter, listener: asyncio.Server, port: int
+        self, runner: web.AppRunner, application: HttpApplication, listener: asyncio.Server, port: int
     ) -> None:
         self.runner = runner
-        self.limiter = limiter
+        self.limiter = application.limiter
+        self._accepted = application.accepted
         self.listener = listener
         self.port = port  # 0 for a unix socket
 
@@ -45,6 +47,7 @@ class Server:
         self.listener.close()
         self.limiter.close()
         await self.runner.cleanup()
+        await self._accepted.wait(CHANGE_TIMEOUT)
 
 
 async def serve(application: HttpApplication, channel: socket.socket) -> Server:
@@ -57,7 +60,7 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
         max_field_size=MAX_LINE_LENGTH,
         lingering_time=0.0,  # do not wait for the rest of a body that the handler has left unread
         shutdown_timeout=SHUTDOWN_TIMEOUT,
-        handler_cancellation=True,
+        handler_cancellation=True,  # ends reads and waits; `Api` shields the changes
         logger=error_logger(application.internal_error),
     )
     await runner.setup()
@@ -78,7 +81,7 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
         await runner.cleanup()
         raise
     address = channel.getsockname()
-    return Server(runner, limiter, listener, address[1] if isinstance(address, tuple) else 0)
+    return Server(runner, application, listener, address[1] if isinstance(address, tuple) else 0)
 
 
 def screened(handle: Handler) -> Handler:
