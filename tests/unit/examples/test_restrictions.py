@@ -64,6 +64,6 @@ def test_commands_have_only_options_that_the_systemctl_of_rhel_7_knows() -> None
         r"systemctl[ \"][^`|;&)\n]*", "\n".join(f.read_text(errors="replace") for f in files)
     )
     assert set(re.findall(r"--[a-z-]+", " ".join(commands))) <= {
-        "--job-mode", "--kill-who", "--no-ask-password", "--no-block", "--no-reload", "--now", "--property",
-        "--quiet", "--signal",
+        "--full", "--job-mode", "--kill-who", "--no-ask-password", "--no-block", "--no-legend", "--no-reload",
+        "--now", "--property", "--quiet", "--signal",
     }  # fmt: skip
