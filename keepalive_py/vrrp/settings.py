@@ -26,6 +26,7 @@ from keepalive_py.config.vrrp_consistency import (
 )
 from keepalive_py.config.vrrp_trackers import trackers_of
 from keepalive_py.net import Address, Family
+from keepalive_py.problem import Problem
 from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.process_settings import GroupSettings, ProcessSettings, VrrpSettings
 from keepalive_py.vrrp.protocol.settings import (
@@ -145,6 +146,7 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
     no_advert = first_set(instance.lower_prio_no_advert, defs.vrrp_lower_prio_no_advert)
     send_advert = first_set(instance.higher_prio_send_advert, defs.vrrp_higher_prio_send_advert)
     ignore_adverts = first_set(instance.owner_ignore_adverts, defs.vrrp_owner_ignore_adverts)
+    failure = Problem("vrrp_tracker_failed", "", f"vrrp_instance {instance.name}")
     return RouterSettings(
         name=instance.name,
         family=instance.family,
@@ -158,6 +160,7 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         preempt=not instance.nopreempt or is_owner,
         preempt_delay=0.0 if instance.nopreempt or strict or starts_as_owner else instance.preempt_delay,
         yields_after_pause_to=instance.timer_expired_backup if instance.nopreempt and not is_owner else None,
+        expects_failed_trackers=failure.unless_expected(defs.expected_problems) != failure,
         authentication=authentication,
         password=password,
         hmac=_hmac(instance.hmac, instance.advert_interval, strict),

@@ -39,6 +39,7 @@ class BackupRole:
         self._preempt_at = NEVER  # the end of `preempt_delay`, once that has begun
         self._was_late = False  # it has already waited once more because this host was late
         self._outranks_master = False  # it would preempt if it were fit
+        self._has_heard_zero = False  # the last advert had priority 0
         # For the fast path, `on_repeated_advert`: our priority when the last advert was accepted, and the
         # cached `master_down_time`. The path applies only while our priority is still the same.
         self._fast_path_priority = FAST_PATH_OFF
@@ -63,7 +64,7 @@ class BackupRole:
 
     def end(self) -> None:
         """Forget what this backup was waiting for."""
-        self.wants_master = self._outranks_master = False
+        self.wants_master = self._outranks_master = self._has_heard_zero = False
         self._preempt_at = NEVER
         self._fast_path_priority = FAST_PATH_OFF
 
@@ -105,9 +106,11 @@ class BackupRole:
     def on_advert(self, priority: int, source: Address, interval: float, now: float) -> None:
         router = self.router
         self._fast_path_priority = FAST_PATH_OFF
+        is_master_leaving = self._has_heard_zero and self.master_priority >= LEAVING_PRIORITY
+        self._has_heard_zero = priority == 0
         if priority == 0:
             router.host.log(router, "Backup received priority 0 advertisement", detail=True)
-            router.deadline = now + self._delay_after_priority_zero()
+            router.deadline = now + self._delay_after_priority_zero(is_master_leaving=is_master_leaving)
         elif priority >= router.priority:
             self._preempt_at = NEVER
             self.follow(priority, source, interval, now)
@@ -121,7 +124,7 @@ class BackupRole:
         else:
             router.host.log(router, f"received lower priority ({priority}) advert from {source} - discarding")
 
-    def _delay_after_priority_zero(self) -> float:
+    def _delay_after_priority_zero(self, *, is_master_leaving: bool) -> float:
         """Return the time from an advert with priority 0 to the takeover.
 
         A fit router waits for its skew time, as in the RFC. An unfit router waits longer, in steps of a
@@ -130,8 +133,11 @@ class BackupRole:
         - If it outranks the master, it waits one step, so that fit backups go first.
         - Otherwise it waits 2.5 steps. A master that has only made an offer advertises again after two steps,
           and so stays master. This router takes over only if the master has really gone.
+
+        If the master is leaving, so does a router with an impaired member in its sync group.
         """
-        if not self.router.is_unfit:
+        declines = is_master_leaving and any(member.is_impaired for member in self.router.with_group)
+        if not self.router.is_unfit and not declines:
             return self.skew_time
         # `offer_step` is the longest skew time by our own settings. The master's interval may be longer.
         step = max(self.router.offer_step, self._master_interval)

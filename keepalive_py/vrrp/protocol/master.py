@@ -81,6 +81,8 @@ class MasterRole:
         """
         router = self.router
         self.resign()
+        if router.is_leaving:  # see `VirtualRouter.is_impaired`
+            self.resign()
         router.deadline = now + 2 * router.offer_step
         self.missed_at = NEVER
         self._is_offering = True

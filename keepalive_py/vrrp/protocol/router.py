@@ -67,6 +67,10 @@ class VirtualRouter:
 
     `is_leaving` means that the router is about to be drained. It acts as an unfit one, but advertises
     LEAVING_PRIORITY, which no unfit backup preempts. So only a fit one takes over.
+
+    `is_impaired` means that a tracker has failed, even if that only costs priority. Such a backup is better
+    than no master, but not better than one that still serves. So it declines the offers of a leaving master,
+    which sends each of them twice: a master with priority 254 that really stops would look the same.
     """
 
     def __init__(self, settings: RouterSettings, host: Host) -> None:
@@ -79,6 +83,7 @@ class VirtualRouter:
         self.faults: dict[str, str] = {}
         self.is_unfit = False
         self.is_leaving = False
+        self.is_impaired = False
         self.group: SyncMember | None = None
         self.deadline = NEVER
         self.as_backup = BackupRole(self)

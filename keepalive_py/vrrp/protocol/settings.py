@@ -86,6 +86,9 @@ class RouterSettings:
     # `timer_expired_backup`: a master becomes a backup if it has stalled for so long that a node with this
     # priority would have taken over. None: it stays master.
     yields_after_pause_to: int | None = None
+    expects_failed_trackers: bool = (
+        False  # by `expected_problem`: they do not keep it from relieving a master
+    )
     # Authentication.
     authentication: Authentication = Authentication.NONE
     password: bytes = b""

@@ -304,6 +304,7 @@ class Speaker:
         for port, effect in effects:
             port.router.faults = self._faults(port, effect)
             port.failed_trackers = effect.failed
+            port.router.is_impaired = bool(effect.failed) and not port.router.settings.expects_failed_trackers
             if self._can_receive(port):
                 port.listens_since = min(port.listens_since, now)  # replaces only NEVER, which is infinity
             else:
