@@ -22,6 +22,8 @@ Only addresses that keepalive-py added, or *adopted* from an interface of the ho
 | `announcement` | all that is announced: these addresses, and the routes for the local addresses |
 | `routes_for_checks` | keeps those routes announced while only health checks need them |
 | `vip_addresses` | puts the announcement on interfaces; `adoption` says which host addresses it may move |
+| `left_addresses`, `grace` | lower the routes of a daemon that has ended, unless another comes in time |
+| `former` | removes the addresses at a start whose files have lost the block |
 | `drift_log` | reports changes that other programs make to these interfaces and addresses |
 | `uplink_monitor` | reads links and neighbours (`neighbour_listener`); `uplink` derives the status |
 | `routing_monitor` | reads sessions and exports of the routing daemon; `export_monitor` finds mismatches |

@@ -1,13 +1,13 @@
 """Lower or withdraw what a daemon that no longer runs has left announced.
 
-After a stop that keeps the table, the kernel still forwards, but nobody checks the servers. The node would
-attract clients for as long as it is stopped, and send them to servers that have died meanwhile. So the
-daemon records a `Stop` in its last status, and starts `keepalive-ctl announcer withdraw --unless-restarted`,
-which outlives it. That command waits for RESTART_TIME, so that a restart moves no client.
+After a crash, or a stop that keeps the table, the kernel still forwards, but nobody checks the servers. The
+node would go on attracting clients, and send them to servers that have died meanwhile. So each end is
+followed by `keepalive-ctl announcer withdraw --unless-restarted`, which waits for the next daemon (`grace`).
+A daemon that stops starts that command itself, with any unit or none. After a crash, its unit does.
 
-It then makes the routes the last resort, because all nodes may have been stopped: the switches decide whether
-another node is better. It withdraws the routes only if the routing daemon cannot lower them. The next daemon
-finds the addresses, and announces them fully when their checks pass.
+If no daemon comes, the routes become the last resort, because all nodes may have ended for the same cause:
+the switches decide whether another node is better. They are withdrawn only if the daemon's last status says
+so (`LeftRoutes`). The next daemon finds the addresses, and announces them fully when their checks pass.
 """
 
 from __future__ import annotations
@@ -16,21 +16,22 @@ import contextlib
 import os
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
-from keepalive_py.announcer.status_file import Stop
-from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
+from keepalive_py.announcer.grace import RESTART_TIME
+from keepalive_py.announcer.status_file import STATUS_FILE, LeftRoutes, parse_left_routes
+from keepalive_py.config.blocks.bgp_announcer import HOLD_INTERFACE, STATE_DIRECTORY
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.address_ownership import Ownership
-from keepalive_py.kernel.address_placement import AddressPlacement, Outcome, Position
+from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
 from keepalive_py.kernel.links import Rtnetlink
-from keepalive_py.system import log, subprocesses
+from keepalive_py.net import Address
+from keepalive_py.system import log, stored_files, subprocesses
 
-__all__ = ["RESTART_TIME", "has_left_addresses", "lower_left", "start_withdrawal", "withdraw_left"]
+__all__ = ["LeftAddresses", "start_withdrawal"]
 
-RESTART_TIME: Final = 10.0  # s
 UNIT: Final = "keepalive-py-withdraw.service"
 SYSTEMCTL_TIMEOUT: Final = 5.0  # s
 
@@ -66,56 +67,84 @@ def _restart_unit(state_directory: str) -> None:
         raise KeepaliveError(result.stderr.strip())
 
 
-def has_left_addresses(state_directory: str) -> bool:
-    """Return whether this network namespace has addresses of the announcer.
+class LeftAddresses:
+    """The addresses of a daemon that has ended. All methods block, and raise KeepaliveError or OSError.
 
-    Blocks. Raises KeepaliveError, OSError.
+    `routes` and `ownership` are read from the state directory, unless the caller has newer ones.
     """
-    ownership = Ownership(state_directory)
-    ownership.load()
-    with contextlib.closing(Rtnetlink()) as kernel:
-        placement = AddressPlacement[Position](kernel, ownership, {})
-        placement.adoptable = ownership.adopted
-        return bool(placement.found())
 
+    def __init__(
+        self,
+        state_directory: str,
+        open_kernel: OpenKernel = Rtnetlink,
+        routes: LeftRoutes | None = None,
+        ownership: Ownership | None = None,
+    ) -> None:
+        self._directory = state_directory
+        self._open_kernel = open_kernel
+        self._routes = routes
+        self._ownership = ownership
 
-def lower_left(state_directory: str, stop: Stop, open_kernel: OpenKernel = Rtnetlink) -> Outcome:
-    """Move the announced addresses to the drain interface. The local routes stay, as in a drain.
-
-    Blocks. Raises KeepaliveError, OSError.
-    """
-    ownership = Ownership(state_directory)
-    ownership.load()
-    # Each interface is a position of its own, so that the addresses on the others stay where they are.
-    names = (stop.interface, stop.drain_interface, *ownership.interfaces())
-    with contextlib.closing(open_kernel()) as kernel:
-        placement = AddressPlacement(
-            kernel,
-            ownership,
-            {name: name for name in names},
-            gap=stop.delete_before_add,
-            tells_neighbours=False,
+    def routes(self) -> LeftRoutes:
+        """Return what the last status says. Without one, the routes have to be withdrawn."""
+        saved = self._routes or stored_files.load(
+            self._directory, STATUS_FILE, parse_left_routes, read_only=True
         )
-        placement.adoptable = ownership.adopted
-        wanted = {
-            address: stop.drain_interface if name == stop.interface else name
-            for address, name in placement.found().items()
-            if name is not None
-        }
-        return placement.place(wanted)
+        return saved or LeftRoutes()
 
+    def exist(self) -> bool:
+        """Return whether this network namespace has any of them, or the local routes."""
+        with self._placement(self.routes()) as placement:
+            local = placement.kernel.links().get(LOCAL_INTERFACE)
+            return bool(placement.found()) or (local is not None and local.up)
 
-def withdraw_left(state_directory: str, open_kernel: OpenKernel = Rtnetlink) -> tuple[Outcome, bool]:
-    """Remove the addresses that the announcer has recorded as its own, and withdraw the local routes.
+    def give_way(self) -> Outcome:
+        """Lower the routes if that is possible and wanted, and otherwise withdraw them."""
+        return self.lower() if self.routes().drain_interface else self.withdraw()[0]
 
-    Returns what became of the addresses, and whether there were local routes. Blocks. Raises KeepaliveError,
-    OSError.
-    """
-    ownership = Ownership(state_directory)
-    ownership.load()
-    with contextlib.closing(open_kernel()) as kernel:
-        # Placing the empty set removes every owned address, including those that were adopted from the host.
-        placement = AddressPlacement[Position](kernel, ownership, {})
-        placement.adoptable = ownership.adopted
-        outcome = placement.place({})
-        return outcome, kernel.set_down(LOCAL_INTERFACE)
+    def lower(self, still_served: Collection[Address] = ()) -> Outcome:
+        """Move the announced addresses to the drain interface, if there is one. The local routes stay, as in
+        a drain, and so do the host's own addresses that are `still_served`."""
+        routes = self.routes()
+        with self._placement(routes) as placement:
+            spared = {address for address, _ in placement.adoptable if address in still_served}
+            moves = {routes.interface: routes.drain_interface} if routes.drain_interface else {}
+            wanted = {
+                address: name if address in spared else moves.get(name, name)
+                for address, name in placement.found().items()
+                if name is not None
+            }
+            return placement.place(wanted)
+
+    def withdraw(self, still_served: Collection[Address] = ()) -> tuple[Outcome, bool]:
+        """Remove the addresses, and withdraw the local routes. The host gets back those of its own addresses
+        that are `still_served`.
+
+        Returns what became of the addresses, and whether there were local routes.
+        """
+        with self._placement(self.routes()) as placement:
+            if any(address in still_served for address, _ in placement.adoptable):
+                placement.give_back(still_served)
+                placement.adoptable = placement.ownership.adopted
+            return placement.place({}), placement.kernel.set_down(LOCAL_INTERFACE)
+
+    @contextlib.contextmanager
+    def _placement(self, routes: LeftRoutes) -> Iterator[AddressPlacement[str]]:
+        ownership = self._ownership
+        if ownership is None:
+            ownership = Ownership(self._directory)
+            ownership.load()
+        names = [routes.interface, routes.drain_interface, HOLD_INTERFACE] if routes.interface else []
+        names += [*ownership.interfaces(), *(name for _, name in ownership.adopted)]
+        with contextlib.closing(self._open_kernel()) as kernel:
+            # Each interface is a position of its own, so that an address can stay where it is.
+            placement = AddressPlacement(
+                kernel,
+                ownership,
+                {name: name for name in names if name},
+                gap=routes.delete_before_add,
+                tells_neighbours=False,
+            )
+            placement.adoptable = ownership.adopted
+            placement.find_unrecorded_moves()
+            yield placement

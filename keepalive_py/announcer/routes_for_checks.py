@@ -7,21 +7,22 @@ pass again. So the routes stay, unless `network_probe` finds that the node is cu
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import replace
 
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes
 from keepalive_py.announcer.network_probe import ProbeTargets, targets_of
 from keepalive_py.config.model import Config
 from keepalive_py.health.eligibility import Tristate
-from keepalive_py.node.component import Node
+from keepalive_py.net import Address
 
 
 class RoutesForChecks:
     """Decides whether the network probe has to run, and applies its result. The caller sets the inputs."""
 
-    def __init__(self, node: Node) -> None:
-        self._node = node
+    def __init__(self) -> None:
         # The inputs.
+        self.blockers: Collection[Address] = ()
         self.has_uplink = False
         self.is_stopping = False
         self.probe_result = Tristate.UNKNOWN  # whether a target has answered
@@ -50,7 +51,7 @@ class RoutesForChecks:
     def _find_probe_targets(self, routes: LocalRoutes, config: Config | None) -> ProbeTargets | None:
         """Return None unless the node could forward, and has checks that need the local routes."""
         # `users` are the virtual addresses with FULLNAT, and `blockers` those that the node cannot forward.
-        can_forward = self.has_uplink and any(user not in self._node.blockers for user in routes.users)
+        can_forward = self.has_uplink and any(user not in self.blockers for user in routes.users)
         if self.is_stopping or not can_forward:
             return None
         if config is None:  # during a reload, the targets stay as they are

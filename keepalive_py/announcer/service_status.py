@@ -16,7 +16,7 @@ from typing import Final
 
 from keepalive_py.announcer.vips import Target, Vip
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.health.decision import sorry_weight
+from keepalive_py.health.decision import is_stranded, sorry_weight
 from keepalive_py.health.eligibility import ServiceStatus, Tristate
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -124,10 +124,15 @@ class ServiceStatusReader:
 
     def _status_of(self, target: Target) -> ServiceStatus:
         service = self._services[target.index]
-        quorum = service.is_up or (self._sorry_counts and bool(sorry_weight(service)))
-        is_checked = self._is_checked(service)
-        owner = service.vs.name or ""  # `rule auto` groups the services by this name
-        return ServiceStatus(str(target.key), quorum, is_checked, self._is_in_table(target), owner)
+        sorry_serves = self._sorry_counts and bool(sorry_weight(service))
+        return ServiceStatus(
+            str(target.key),
+            quorum=service.is_up or sorry_serves,
+            all_checked=self._is_checked(service),
+            in_table=self._is_in_table(target),
+            owner=service.vs.name or "",  # `rule auto` groups the services by this name
+            is_stranded=not sorry_serves and is_stranded(service),
+        )
 
     def _is_in_table(self, target: Target) -> bool | None:
         """Return whether the table has the service with a server; None while changes are pending."""

@@ -23,24 +23,37 @@ STATUS_FILE: Final = Format("status.json", 2, {1: _rename_fields})
 
 
 @dataclass(frozen=True, slots=True)
-class Stop:
-    """A stop that has left addresses announced, with what `left_addresses` needs to lower their routes."""
+class LeftRoutes:
+    """What is to become of the routes if the daemon ends and leaves its table (`left_addresses`).
 
-    stopped_at: float  # tells one stop from the next
-    interface: str
-    drain_interface: str  # "" if the routing daemon cannot lower routes
-    delete_before_add: bool
+    Each status has it, because a crash writes nothing.
+    """
+
+    interface: str = ""
+    drain_interface: str = ""  # "" if the routes have to be withdrawn, and not lowered
+    delete_before_add: bool = False
+    keeps: bool = False  # after an orderly stop, they stay as they are
+    pid: int = 0
+    has_stopped: bool = False
 
 
-def parse_stop(status: Json) -> Stop | None:
-    stop = status.get("stop")
-    if stop is None:
-        return None
-    return Stop(
-        stop["stopped_at"],
-        typed(stop["interface"], str),
-        typed(stop["drain_interface"], str),
-        typed(stop["delete_before_add"], bool),
+def stop_record(routes: LeftRoutes, stopped_at: float) -> Json:
+    """Return the field `stop`, which marks a stop after which the routes must give way."""
+    names = ("interface", "drain_interface", "delete_before_add")
+    return {"stopped_at": stopped_at, **{name: getattr(routes, name) for name in names}}
+
+
+def parse_left_routes(status: Json) -> LeftRoutes:
+    """A status of 0.11.0 has no `on_end`. It names the interfaces only in `stop`."""
+    saved = status.get("on_end") or status.get("stop") or {}
+    has_stopped = not status.get("running", True)
+    return LeftRoutes(
+        typed(saved.get("interface", ""), str),
+        typed(saved.get("drain_interface", ""), str),
+        typed(saved.get("delete_before_add", False), bool),
+        keeps="stop" not in status if has_stopped else typed(saved.get("keeps", False), bool),
+        pid=typed(saved.get("pid", 0), int),
+        has_stopped=has_stopped,
     )
 
 

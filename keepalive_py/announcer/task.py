@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 from collections.abc import Collection, Iterator
 from dataclasses import asdict, replace
 from typing import Any, Final
@@ -34,7 +35,7 @@ from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import route_of
 from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
 from keepalive_py.announcer.service_status import ServiceSource
-from keepalive_py.announcer.status_file import STATUS_FILE, Stop, parse_history
+from keepalive_py.announcer.status_file import STATUS_FILE, LeftRoutes, parse_history, stop_record
 from keepalive_py.announcer.uplink_monitor import UplinkMonitor
 from keepalive_py.announcer.vip_addresses import DriftHandler, VipAddresses
 from keepalive_py.announcer.vip_states import VipStates
@@ -88,7 +89,7 @@ class AnnouncerTask:
     ) -> None:
         self.block = block
         self.status: dict[str, Any] = {}
-        self._stop: Stop | None = None  # set by `release`, if the addresses stay only for a restart
+        self.awaits_restart = False  # set by `release`, if the addresses stay only for the next daemon
         self.reporter = reporter
         self.drains = node.drains
         self._node = node
@@ -165,10 +166,21 @@ class AnnouncerTask:
         self._kernel.close()
 
     @property
-    def has_recorded_stop(self) -> bool:
-        """Whether `close` has saved a `Stop`. Without that record, a stop would be taken for a crash."""
+    def is_status_saved(self) -> bool:
         write = self._status_write
-        return self._stop is not None and write is not None and write.is_done and write.error is None
+        return write is not None and write.is_done and write.error is None
+
+    @property
+    def left_routes(self) -> LeftRoutes:
+        block = self.block
+        lowers = self.routing.settings.lowers_preference and block.on_stop is not OnStop.WITHDRAW
+        return LeftRoutes(
+            block.interface,
+            block.drain_interface if lowers else "",
+            self._delete_before_add,
+            keeps=block.on_stop is OnStop.KEEP,
+            pid=os.getpid(),
+        )
 
     def needs_restart(self, block: BgpAnnouncer) -> bool:
         return any(getattr(block, name) != getattr(self.block, name) for name in FIXED_KEYWORDS)
@@ -254,8 +266,7 @@ class AnnouncerTask:
         if not self.keeps_announcing(keep_table):
             await self.withdraw_except(())
         elif self.block.on_stop is OnStop.AS_TABLE and self.vips.any_visible(self.vips.policies):
-            lowered_on = self.block.drain_interface if self.routing.settings.lowers_preference else ""
-            self._stop = Stop(clocks.now(), self.block.interface, lowered_on, self._delete_before_add)
+            self.awaits_restart = True
         before = self.vips.announcement
         self.vips.stop(keep_table=keep_table)  # may take the local routes out of the announcement
         if before.has_local_routes and not self.vips.announcement.has_local_routes:
@@ -345,8 +356,9 @@ class AnnouncerTask:
             **self.routing.status(),
             "events": list(self.reporter.latest),
         }
-        if self._stop is not None and not running:
-            self.status["stop"] = asdict(self._stop)
+        saved = {**self.status, "on_end": asdict(self.left_routes)}
+        if self.awaits_restart and not running:
+            saved["stop"] = stop_record(self.left_routes, clocks.now())
         # The file is written in the background, so a slow disk delays the announcer only for a moment. The
         # result of the previous write is collected here, and a failed write is repeated.
         write = self._status_write
@@ -354,9 +366,9 @@ class AnnouncerTask:
         if write is not None and write.is_done:
             with self.reporter.report_errors("write the status"):
                 write.result()
-        if self.status != self._written_status or has_failed:
-            self._written_status = self.status
-            content = {**self.status, "written_at": clocks.now()}
+        if saved != self._written_status or has_failed:
+            self._written_status = saved
+            content = {**saved, "written_at": clocks.now()}
             self._status_write = stored_files.start_save(self.block.state_directory, STATUS_FILE, content)
         if self._status_write is not None:
             await self._status_write.wait_async(disk.MOMENT if running else disk.STALL_TIME)

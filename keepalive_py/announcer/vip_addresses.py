@@ -82,6 +82,7 @@ class VipAddresses:
         self.needs_update = True
         self.served: frozenset[Address] = frozenset()  # the addresses of all virtual servers
         self.error = ""  # of the last update
+        self._unsaved = ""  # why that update could not write `ownership`
         # The addresses that the last update wanted to announce, and that the last reading did not find.
         self.missing: frozenset[Address] = frozenset()
         self.is_reading_current = False  # otherwise that reading is older than the update, or there is none
@@ -90,14 +91,14 @@ class VipAddresses:
         self._reporter = reporter
         self._drift = drift
         self._drift_log = DriftLog(reporter, drift.report, clock)
-        self._ownership = Ownership(block.state_directory)  # the addresses that we added or adopted
+        self.ownership = Ownership(block.state_directory)  # the addresses that we added or adopted
         interfaces = {Position.ANNOUNCE: block.interface, Position.DRAIN: block.drain_interface}
         if block.not_announced_interface != NO_INTERFACE:
             interfaces[Position.HOLD] = block.not_announced_interface
         # Only our default interface is kept down, because one that the operator names may have other uses.
         kept_down = {HOLD_INTERFACE} if block.not_announced_interface == HOLD_INTERFACE else set()
         self._placement = AddressPlacement(
-            kernel, self._ownership, interfaces, gap=delete_before_add, kept_down=kept_down
+            kernel, self.ownership, interfaces, gap=delete_before_add, kept_down=kept_down
         )
         self._interface = block.interface
         self._exported_interfaces = frozenset((block.interface, block.drain_interface))
@@ -109,7 +110,7 @@ class VipAddresses:
 
     @property
     def adopted(self) -> set[Address]:
-        return {address for address, _ in self._ownership.adopted}
+        return {address for address, _ in self.ownership.adopted}
 
     def configure(self, reserved: Mapping[Address, str], served: frozenset[Address]) -> None:
         """Take the `reserved` addresses, each with why it must not be adopted, and all `served` ones."""
@@ -144,8 +145,9 @@ class VipAddresses:
 
     async def load(self) -> Announcement:
         """Make the interfaces. Return what is announced already."""
-        await self._kernel.run(self._ownership.load)
+        await self._kernel.run(self.ownership.load)
         await self._kernel.run(self._placement.prepare)
+        await self._kernel.run(self._placement.find_unrecorded_moves)
         positions = await self._kernel.run(self._placement.found)
         self._reading = self._placement.reading  # `found` has just renewed it
         vips = {
@@ -235,7 +237,7 @@ class VipAddresses:
         await self._return_to_host(self.served - unreserved)
         chosen = {(address, interface) for address, interface in candidates if address in unreserved}
         # `place` treats the `adoptable` pairs of address and interface as ours, whoever has added them.
-        self._placement.adoptable = self._ownership.adopted | chosen
+        self._placement.adoptable = self.ownership.adopted | chosen
 
     async def _return_to_host(self, addresses: Iterable[Address]) -> None:
         returned = self.adopted.intersection(addresses)
@@ -289,7 +291,7 @@ class VipAddresses:
         """Give back the adopted addresses that are `still_served`, and remove all others. Raise
         KeepaliveError, OSError."""
         await self._return_to_host(still_served)
-        self._placement.adoptable = self._ownership.adopted  # adopt nothing new
+        self._placement.adoptable = self.ownership.adopted  # adopt nothing new
         await self._kernel.run(self._placement.place, {})
         await self._kernel.run(self._kernel.set_down, LOCAL_INTERFACE)
 
@@ -300,6 +302,10 @@ class VipAddresses:
             what = "the virtual addresses are not on the interfaces of their states"
             remedy = "fix the cause; the update is repeated"
             yield Problem("address_update_failed", what, "", self.error, remedy, Severity.CRITICAL)
+        if self._unsaved:
+            what = "the addresses move as usual, but a crash could leave one behind"
+            remedy = "make room, and let only the daemon's user write to the directory"
+            yield Problem("state_not_saved", what, self.ownership.path or "", self._unsaved, remedy)
         yield from self._drift_log.problems()
         yield from self._immovable_addresses()
 
@@ -336,6 +342,10 @@ class VipAddresses:
     def _note_refusals(self, outcome: Outcome) -> None:
         """Log the changes that the kernel has refused, and ask for another update."""
         self.error = next(iter(outcome.refused), "")
+        self._unsaved = outcome.unsaved
+        if outcome.unsaved:
+            self.needs_update = True
+            self._reporter.warn_once("state_not_saved", f"{outcome.errors[-1]}; retrying")
         for text in outcome.refused:
             self.needs_update = True
             self._reporter.warn_once("address_update_failed", f"Address update failed: {text}; retrying")

@@ -18,6 +18,10 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import clocks
 
 DAMPING_REMEDY: Final = "wait, or set `damping_half_life 0` and reload"
+REMEDIES: Final = {
+    EligibilityReason.DRAINED: "repair the failed server, or undrain another; see keepalive-ctl servers",
+    EligibilityReason.FORWARDING: "restore the default route; see the problem no_route_to_client",
+}
 
 
 def problems_of(
@@ -49,7 +53,9 @@ def _last_resort_problems(
 ) -> Iterator[Problem]:
     if result.answer is Tristate.NO:
         what = f"is announced only as the last resort ({result.why.value})"
-        remedy = "fix the services that do not work, or set `rule any` in bgp_announcer"
+        remedy = REMEDIES.get(
+            result.why, "fix the services that do not work, or set `rule any` in bgp_announcer"
+        )
         yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
     elif damping := damping_text(policy, clock()):
         what = "is announced only as the last resort, because it has failed too often"

@@ -11,6 +11,11 @@ a lower preference. A *damped* address is held back because it was withdrawn too
 Besides its services, an address needs the *uplinks* and the kernel *modules* that the configuration names,
 and must have no *blocker*: a reason why this node cannot forward its traffic.
 
+Two faults only lower a route, because all nodes may share them: a missing learned default route, and a
+service that is *stranded* by a drain and a failure. A withdrawal would then take the address from the clients
+that can still be served, and end the connections of the drained servers. If the routing daemon cannot lower
+routes, the first fault withdraws the address, and the second changes nothing.
+
     evaluate
       work queue              picks the addresses whose inputs have changed, or that have a timer
       _evaluate_address       services, uplinks, modules -> eligibility -> VipPolicy -> state
@@ -46,6 +51,7 @@ from keepalive_py.health.eligibility import (
     Tristate,
     VipStatus,
     eligibility,
+    without_stranding,
 )
 from keepalive_py.net import Address
 from keepalive_py.node.component import Node
@@ -57,7 +63,7 @@ from keepalive_py.system import clocks, log
 
 # The reasons for ineligibility that mean a lack of working real servers. TABLE is among them because
 # overrides can remove all servers from the table while the quorum is still met.
-SERVER_REASONS: Final = (EligibilityReason.QUORUM, EligibilityReason.TABLE)
+SERVER_REASONS: Final = (EligibilityReason.QUORUM, EligibilityReason.DRAINED, EligibilityReason.TABLE)
 
 
 class _Staleness:
@@ -110,7 +116,7 @@ class VipStates:
         self.new_services = NewServices({})  # those that do not count until they have worked once
         # The local routes, and the part that keeps them announced while only health checks need them.
         self._local_routes = LocalRoutes()
-        self._routes_for_checks = RoutesForChecks(node)
+        self._routes_for_checks = RoutesForChecks()
         # The sources of the inputs, and the log.
         self._source = source
         self._node = node
@@ -124,6 +130,9 @@ class VipStates:
         # The state of the evaluation. `_starting_since` has the new addresses that wait for their first
         # checks.
         self._eligibilities: dict[Address, Eligibility] = {}
+        # Whether each address could be served but for the faults that only lower its route.
+        self._fitness: dict[Address, Tristate] = {}
+        self._blockers: Collection[Address] = ()  # the addresses whose blocker withdraws them
         self._starting_since: dict[Address, float] = {}
         self._removal_drains: dict[Address, Drain] = {}  # addresses that a stop or reload is withdrawing
         # The status of the services, frozen by `freeze_services`.
@@ -195,7 +204,7 @@ class VipStates:
             policy.timing = timing
             self.policies[address] = policy
         for address in self._eligibilities.keys() - self._vips.keys():
-            del self._eligibilities[address]
+            del self._eligibilities[address], self._fitness[address]
 
     @property
     def configured(self) -> Mapping[Address, Vip]:
@@ -290,6 +299,8 @@ class VipStates:
         self._routes_for_checks.has_uplink = not uplinks or any(
             is_up is not Tristate.NO for is_up in uplinks.values()
         )
+        doubtful = self._node.fitness.doubtful if has_last_resort else ()
+        self._blockers = self._routes_for_checks.blockers = self._node.blockers.keys() - doubtful
         module_states = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(clocks.now())
         # The inputs that all addresses share. If any of them has changed, all addresses are evaluated.
@@ -297,7 +308,7 @@ class VipStates:
             dict(uplinks),
             module_states,
             has_last_resort,
-            self._node.blockers,
+            self._node.fitness,
             drains,
             dict(self._removal_drains),
         )
@@ -316,14 +327,14 @@ class VipStates:
         """Derive the announcement from the states of the addresses, and return whether it has changed."""
         before = self.announcement
         now = self._source.clock()
-        fitness = {address: result.answer for address, result in self._eligibilities.items()}
+        fitness = dict(self._fitness)
         for address, policy in self.policies.items():
             if policy.is_damped(now):
                 fitness[address] = Tristate.NO
         self.announcement = decide(
             self.states(),
             fitness,
-            self._node.blockers,
+            self._blockers,
             self._local_routes,
             had_local_routes=before.has_local_routes,
         )
@@ -370,14 +381,21 @@ class VipStates:
             blocker,
             awaited,
         )
-        result = eligibility(status)
+        # The status without the faults that only lower the route.
+        lenient = without_stranding(status)
+        if blocker and address not in self._blockers:
+            lenient = replace(lenient, blocker="")
+        result = lenient_result = eligibility(lenient)
+        if has_last_resort and lenient is not status:
+            result = eligibility(status)
         self._eligibilities[address] = result
+        self._fitness[address] = lenient_result.answer
 
         # An eligible address may also be the last resort. With `rule auto` (`at_least` is None), one working
         # service is enough for that. None means that the routing daemon cannot lower the preference.
-        may_be_last_resort = result.answer if has_last_resort else None
+        may_be_last_resort = lenient_result.answer if has_last_resort else None
         if may_be_last_resort is Tristate.NO and vip.at_least is None:
-            may_be_last_resort = eligibility(replace(status, at_least=1)).answer
+            may_be_last_resort = eligibility(replace(lenient, at_least=1)).answer
         drain = self._drain_of(address)
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)
         before = policy.state
@@ -391,7 +409,8 @@ class VipStates:
         now = self._source.clock()
         has_new_state = policy.evaluate(observation, now)
 
-        self._staleness.on_evaluated(address, policy.state, result.answer, is_damped=policy.is_damped(now))
+        fitness = lenient_result.answer
+        self._staleness.on_evaluated(address, policy.state, fitness, is_damped=policy.is_damped(now))
         if has_new_state:
             self._log_change(address, before, result, drain)
         elif not awaited and not self.new_services.of(address) and _is_at_rest(policy, services, now):

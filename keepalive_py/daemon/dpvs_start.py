@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from keepalive_py.announcer.left_addresses import withdraw_left
+from keepalive_py.announcer.left_addresses import LeftAddresses
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, OnStop
 from keepalive_py.dataplane.dpvs_process import DpvsProcess
 from keepalive_py.dataplane.table_managers import find_managers
@@ -33,7 +33,7 @@ class DpvsStart:
     """Delays the start, and meanwhile withdraws the addresses that an earlier daemon has left announced.
 
     After a crash or an upgrade, these addresses would attract clients to a dead DPVS for as long as the wait
-    lasts, because the systemd unit that withdraws them runs only when a start has failed. The withdrawal
+    lasts, because the systemd unit that lowers them waits for the end of the first start. The withdrawal
     affects all services of the node, and other nodes take their clients. The announcer brings the addresses
     back after the start.
 
@@ -101,7 +101,7 @@ class DpvsStart:
             return
         self._has_withdrawn = True
         try:
-            outcome, _ = await asyncio.to_thread(withdraw_left, self._announcer.state_directory)
+            outcome, _ = await asyncio.to_thread(LeftAddresses(self._announcer.state_directory).withdraw)
         except (KeepaliveError, OSError) as error:
             log.event(f"Cannot withdraw the addresses of the last daemon: {error}", is_error=True)
             return

@@ -29,6 +29,7 @@ from keepalive_py.sources.paths import absolute_path
 from keepalive_py.system import disk, log, upgrade
 from keepalive_py.system.atomic_write import remove_drafts
 from keepalive_py.system.conditions import next_pause
+from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
@@ -46,6 +47,8 @@ __all__ = [
 
 MAX_NAMED: Final = 5  # files in a problem
 OWNER: Final = Format("daemon.json", 1)  # in the directory of the announcer
+# In the state directory, if the announcer has another one.
+ANNOUNCER_DIRECTORY: Final = Format("announcer_directory.json", 1)
 # In the default state directory. It is a file of its own, because another daemon's announcer can be there.
 STATE_OWNER: Final = Format("state_owner.json", 1)
 TAKEN_VARIABLE: Final = "KEEPALIVE_PY_STATE_TAKEN"  # why `default_state` has not given that directory to us
@@ -152,6 +155,30 @@ class StoredData(Component):
             await disk.start(
                 directory.path, partial(self._save_owner, directory), key=OWNER.name
             ).wait_async()
+            if self._state:
+                await disk.start(self._state.path, partial(self._point_to, directory.path)).wait_async()
+
+    def _point_to(self, directory: str) -> None:
+        if self._saved_announcer_directory() != directory:
+            self._state.save(ANNOUNCER_DIRECTORY, {"path": directory})
+
+    def _saved_announcer_directory(self) -> str:
+        return (
+            self._state.load(ANNOUNCER_DIRECTORY, lambda saved: typed(saved["path"], str)) or self._state.path
+        )
+
+    async def announcer_directory(self) -> str:
+        """Return the directory of the announcer that this daemon had in an earlier run, or ""."""
+
+        def find() -> str:
+            directory = self._saved_announcer_directory()
+            owner = owner_of(StateDirectory(directory, read_only=True))
+            if owner is None or owner.state_directory != self._state.path:
+                return ""
+            is_another_daemon = owner != self._owner and find_listener(owner.control) is not None
+            return "" if is_another_daemon else directory
+
+        return await asyncio.to_thread(find) if self._state else ""
 
     def _save_owner(self, directory: StateDirectory) -> None:
         remove_drafts(directory.path)

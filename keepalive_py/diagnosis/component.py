@@ -572,6 +572,10 @@ def _find_blockers(
     faults = _without_own_listeners(faults)
     managed = ManagedAddresses(config)
     fitness = blockers.fitness(reasons, managed, faults)
+    if faults.lacking_default_route and not config.global_defs.require_default_route:
+        others = replace(faults, lacking_default_route=frozenset())
+        certain = blockers.fitness(_examine_services(config, marks, others)[0], managed, others).blockers
+        fitness = replace(fitness, doubtful=frozenset(fitness.blockers.keys() - certain.keys()))
     problems = list(blockers.kept_address_problems(reasons, managed, faults))
     problems += _forwarding_problems(cut_off_services, managed, faults)
     return merged(problems), fitness

@@ -1,8 +1,8 @@
 """Judge the node's default routes: whether one is missing, and whether it is the learned one. Pure.
 
 A route is *learned* if a routing daemon has put it into the kernel. All nodes learn theirs from the same
-routers, so all lose it when a router restarts its sessions. If they withdrew their addresses for that, the
-outage would last for `hold_down` instead of a moment, which clients bridge by repeating their packets. So a
+routers, so all lose it when a router restarts its sessions. If they gave way for that, connections would move
+or fail for `hold_down` instead of a moment, which clients bridge by repeating their packets. So a
 learned route that was present may be missing for MAX_GAP. The price is that a node which alone loses its
 route fails its clients that much longer.
 """
@@ -77,7 +77,7 @@ def should_learn(config: Config, family: Family) -> bool:
 
 
 def is_required(config: Config, family: Family) -> bool:
-    """Return whether some addresses of a family are given up while it has no default route."""
+    """Return whether some addresses of a family give way while it has no default route."""
     if config.global_defs.require_default_route:
         return True
     block = _announcer_of(config)

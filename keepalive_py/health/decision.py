@@ -276,6 +276,24 @@ def is_served(service: ServiceState) -> bool:
     return not service.closed and (service.usable > 0 or tier_of(service) is Tier.SORRY)
 
 
+def is_stranded(service: ServiceState) -> bool:
+    """Return whether no real server is usable, because those in use have failed and the others are drained.
+
+    A pool that is wholly drained is not stranded, even if some of its drained servers are down.
+    """
+    if service.usable or not service.is_up:
+        return False
+    has_drained = has_failed = False
+    for server in service.servers:
+        if server.rs.is_leaving or not server.rs.weight:
+            continue
+        if server.override is not None and not server.permitted_weight:
+            has_drained |= server.override.action is not Action.DISABLE
+        else:
+            has_failed |= bool(server.failed) or server.suppressed or server.ejection is not None
+    return has_drained and has_failed
+
+
 def _has_sorry_server(service: ServiceState) -> bool:
     """Return whether a sorry server is configured, and no override has taken it out as a real server."""
     twin = service.sorry_twin  # the real server that is also the sorry server

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 MAX_NAMED: Final = 3
@@ -27,6 +27,7 @@ class EligibilityReason(enum.Enum):
     FIT = "fit"
     NO_SERVICE = "no_service"
     QUORUM = "quorum"
+    DRAINED = "drained"  # the last server in use has failed, and the others are drained
     TABLE = "table"
     FORWARDING = "forwarding"
     UPLINKS = "uplinks"
@@ -42,6 +43,7 @@ class ServiceStatus:
     - `all_checked`: all its checks have run.
     - `in_table`: whether the kernel's table is as desired; None while the table is being written.
     - `owner`: the `name` of its virtual server, or "" if the virtual server has no name.
+    - `is_stranded`: it has its quorum only by drained servers, because all those in use have failed.
     """
 
     name: str
@@ -49,12 +51,15 @@ class ServiceStatus:
     all_checked: bool = True
     in_table: bool | None = True
     owner: str = ""
+    is_stranded: bool = False
 
     def answer(self) -> tuple[Tristate, EligibilityReason]:
         if not self.all_checked:
             return Tristate.UNKNOWN, EligibilityReason.INITIAL_CHECKS
         if not self.quorum:
             return Tristate.NO, EligibilityReason.QUORUM
+        if self.is_stranded:
+            return Tristate.NO, EligibilityReason.DRAINED
         if self.in_table is None:
             return Tristate.UNKNOWN, EligibilityReason.TABLE
         if not self.in_table:
@@ -110,6 +115,17 @@ def eligibility(status: VipStatus) -> Eligibility:
                 return result
     # All answers are YES. The result for the services is the one with a detail.
     return results[0]
+
+
+def without_stranding(status: VipStatus) -> VipStatus:
+    """Return the status as if the drained servers of its stranded services were in use."""
+    if not any(service.is_stranded for service in status.services):
+        return status
+    services = [
+        replace(service, is_stranded=False, in_table=True) if service.is_stranded else service
+        for service in status.services
+    ]
+    return replace(status, services=services)
 
 
 def _by_services(status: VipStatus) -> Eligibility:

@@ -9,7 +9,8 @@ The file also lists the *adopted* addresses: addresses that the host already had
 manages as its own. Each is listed with its original interface. So they can be withdrawn after a crash, and
 given back.
 
-A stalled disk does not delay adding an address: the record in memory is used, and the file is written later.
+A disk that stalls or fails keeps no address from moving: the record in memory is used, and the file is
+written later.
 """
 
 from __future__ import annotations
@@ -53,6 +54,11 @@ class Ownership:
             if record := disk.call(self.path, load, wait=disk.STALL_TIME):
                 self.places, self.adopted = record
 
+    @property
+    def is_saved(self) -> bool:
+        write = self._last_write
+        return write is None or (write.is_done and write.error is None)
+
     def interfaces(self) -> frozenset[str]:
         return frozenset(name for names in self.places.values() for name in names)
 
@@ -71,20 +77,19 @@ class Ownership:
         self._write(dict(present), frozenset(adopted))
 
     def _write(self, after: dict[Address, frozenset[str]], adopted: frozenset[NamedPlace]) -> None:
-        # The previous write may have failed after we stopped waiting for it. Then write even without a
-        # change.
+        """The record in memory changes even if this raises OSError. The next call then writes again."""
         has_failed = self._last_write is not None and self._last_write.error is not None
+        write = None
         if self.path is not None and (after != self.places or adopted != self.adopted or has_failed):
             addresses = {str(address): sorted(names) for address, names in after.items() if names}
             record: Json = {"boot_id": boot_id(), "addresses": addresses}
             if adopted:
                 record["adopted"] = sorted([str(address), name] for address, name in adopted)
-            write = stored_files.start_save(self._directory, self._file, record)
-            if write.wait(disk.BRIEF_WAIT):
-                write.result()  # raises the error of the write, if any
-            self._last_write = write
+            write = self._last_write = stored_files.start_save(self._directory, self._file, record)
         self.places = after
         self.adopted = adopted
+        if write is not None and write.wait(disk.BRIEF_WAIT):
+            write.result()  # raises the error of the write, if any
 
 
 def _parse(record: Json) -> tuple[dict[Address, frozenset[str]], frozenset[NamedPlace]]:

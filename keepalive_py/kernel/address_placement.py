@@ -65,6 +65,7 @@ class Outcome:
     - `left`: addresses that another program has moved or removed, and that stay so because repair is off.
     - `foreign`: wanted addresses that another program has already put on the interface, with its name.
     - `refused`: the error messages of steps that failed.
+    - `unsaved`: why the record of our addresses could not be written, or "". No step has failed for that.
     """
 
     moved: list[Address] = field(default_factory=list)
@@ -72,6 +73,12 @@ class Outcome:
     left: list[Address] = field(default_factory=list)
     foreign: list[tuple[Address, str]] = field(default_factory=list)
     refused: list[str] = field(default_factory=list)
+    unsaved: str = ""
+
+    @property
+    def errors(self) -> list[str]:
+        unsaved = [f"Cannot save the list of our addresses: {self.unsaved}"] if self.unsaved else []
+        return [*self.refused, *unsaved]
 
 
 @dataclass(slots=True)
@@ -201,6 +208,22 @@ class AddressPlacement(Generic[P]):
         """
         ours = self._read().ours
         return {address: self._position(names) for address, names in ours.items()}
+
+    def find_unrecorded_moves(self) -> None:
+        """Follow the addresses that an earlier process has moved while it could not write its record.
+
+        Such an address is on one of our interfaces, and on none that the record names. Call this after
+        `Ownership.load`. A kernel that tags our addresses needs no guess.
+        """
+        if self.kernel.marks:
+            return
+        recorded = dict(self.ownership.places)
+        for address, origin in self.ownership.adopted:
+            _add_interface(recorded, address, origin)
+        foreign = self._read().foreign
+        for address, names in recorded.items():
+            if address in foreign and names.isdisjoint(self.reading.interfaces_of(address)):
+                self.ownership.places[address] = foreign[address]
 
     def place(self, wanted: Mapping[Address, P], *, repair: bool = True) -> Outcome:
         """Put each address in its position, and remove those of ours that are not in `wanted`.
@@ -347,17 +370,17 @@ class AddressPlacement(Generic[P]):
                     outcome.repaired.remove(step.address)
 
     def _save_ownership(self, write: Callable[[], None], outcome: Outcome) -> None:
-        """Call `write` to update the ownership record.
+        """Call `write` to update the ownership record. An error is only reported: traffic comes first.
 
-        If the kernel tags our addresses, they can be recognized without the file, so an error is only
-        reported. Otherwise it is raised: after a crash, an unrecorded address would never be removed.
+        The price is paid only after a crash, and by a kernel that does not tag our addresses: one that was
+        never recorded then counts as the host's own.
         """
         try:
             write()
         except OSError as error:
-            if not self.kernel.marks:
-                raise
-            outcome.refused.append(f"Cannot save the list of our addresses: {error}")
+            outcome.unsaved = str(error)
+        else:
+            outcome.unsaved = ""
 
     def _position(self, names: Iterable[str]) -> P | None:
         for position, name in self.interfaces.items():

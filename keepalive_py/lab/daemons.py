@@ -197,6 +197,6 @@ class KeepalivePy(Daemon):
             return text
 
     def withdraw(self, state_directory: Path) -> None:
-        """Run the command of keepalive-py-withdraw.service."""
+        """Withdraw the addresses at once, as an operator can."""
         ctl = Path(self.program).with_name("keepalive-ctl")
         self.namespace.output([str(ctl), "announcer", "withdraw", "--state-directory", str(state_directory)])

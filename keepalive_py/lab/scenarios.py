@@ -264,8 +264,7 @@ def _stop(context: ScenarioContext) -> None:
 
 
 def withdraw_after_crash(context: ScenarioContext) -> None:
-    """keepalive-py is killed and not started again. The command that systemd runs then withdraws the
-    addresses."""
+    """keepalive-py is killed and not started again. `announcer withdraw` then withdraws the addresses."""
     cluster = context.cluster
     daemon = cluster.daemons[1]
     daemon.kill()

@@ -75,6 +75,9 @@ class Fitness:
     blockers: Mapping[Address, str] = field(default_factory=dict)
     in_use: frozenset[Address] = frozenset()  # those on which a service or a local program may serve clients
     lacks_dataplane: bool = False  # the node forwards nothing at all, as when DPVS is dead
+    # Those of `blockers` that lack only a learned default route. All nodes may lack it, and some clients may
+    # not need it, so BGP only lowers their routes.
+    doubtful: frozenset[Address] = frozenset()
 
 
 class AddressHolder(Protocol):

@@ -220,7 +220,7 @@ class BoundAddresses(Component):
                     name = after.get(address)
                     change = f"added to {name}" if name else f"removed from {before.get(address)}"
                     log_lines[address] = f"VIP {address} {change}"
-            return outcome.refused, set(after)
+            return outcome.errors, set(after)
 
         try:
             refusals, self._bound_addresses = await placement.kernel.run(apply_in_thread)

@@ -20,9 +20,9 @@ from typing import TypeVar
 
 from aiohttp import ClientSession
 
-from keepalive_py.announcer.left_addresses import RESTART_TIME, lower_left, withdraw_left
+from keepalive_py.announcer.grace import RESTART_TIME
+from keepalive_py.announcer.left_addresses import LeftAddresses
 from keepalive_py.announcer.routing.client import RoutingDaemonClient
-from keepalive_py.announcer.status_file import STATUS_FILE, parse_stop
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.operations import Checker
@@ -56,7 +56,7 @@ from keepalive_py.probing.jobs import Report as OnResult
 from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
-from keepalive_py.system import log, stored_files
+from keepalive_py.system import log
 from keepalive_py.system.accounts import Account
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import OnMessage
@@ -261,12 +261,8 @@ class SimulatedHost(Host):
         environment = self.environment
 
         def withdraw() -> None:
-            stop = stored_files.load(state_directory, STATUS_FILE, parse_stop, read_only=True)
             with log.guard("the withdrawal"):
-                if stop is not None and stop.drain_interface:
-                    lower_left(state_directory, stop, self.open_rtnetlink)
-                else:
-                    withdraw_left(state_directory, self.open_rtnetlink)
+                LeftAddresses(state_directory, self.open_rtnetlink).give_way()
 
         if not environment.sandbox.is_powered_off:
             environment.withdrawal = asyncio.get_running_loop().call_later(RESTART_TIME, withdraw)

@@ -1,4 +1,4 @@
-"""A crash keeps the addresses, and they go when systemd gives up. Versions of systemd differ in this, so
+"""A crash keeps the addresses, and they go when no daemon comes. Versions of systemd differ in this, so
 KEEPALIVE_ROOT can name the files of another Debian (tests/image/build-root)."""
 
 import contextlib
@@ -21,8 +21,9 @@ VALUES = "config: /etc/keepalived/keepalived.conf\nmax_removals: 30\noptions: [-
 TWO_STARTS = "[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=2\n"
 
 
+@pytest.mark.release(but=["rendered"])
 @pytest.mark.parametrize("unit", ["shipped", "rendered"])
-def test_addresses_stay_until_systemd_gives_up(unit, tmp_path):
+def test_addresses_stay_through_a_crash_and_go_if_no_daemon_comes(unit, tmp_path):
     with contextlib.closing(Machine("node", tmp_path)) as node:
 
         def shown(name, field):
@@ -48,7 +49,8 @@ def test_addresses_stay_until_systemd_gives_up(unit, tmp_path):
         node.shell("systemctl kill --kill-who=main --signal=KILL keepalive-py")
         equal(lambda: shown("keepalive-py", "NRestarts"), "1", within=LONG, what="the restart")
         equal(lambda: shown("keepalive-py", "SubState"), "running", within=LONG, what="the restart")
-        assert shown("keepalive-py-withdraw", "ExecMainStartTimestampMonotonic") == "0"
+        equal(lambda: shown("keepalive-py-withdraw", "ActiveState"), "inactive", within=LONG, what="the wait")
+        assert "vip_not_announced" not in node.shell("keepalive-ctl announcer status --json")
         assert is_announced()
         assert node.main_process("keepalive-py")["Seccomp"] == "2"
         node.shell("systemctl reload keepalive-py")

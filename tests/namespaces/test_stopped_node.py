@@ -8,7 +8,7 @@ from lab.debian import LONG, ROOT, Machine
 from test_announced_routes import PLAIN, TIMEOUT, lab  # noqa: F401
 from test_failing_units import CONFIG, VIP
 
-from keepalive_py.announcer.left_addresses import RESTART_TIME
+from keepalive_py.announcer.grace import RESTART_TIME
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.waiting import equal
 

@@ -400,7 +400,8 @@ class BgpAnnouncer:
         doc="Whether the addresses stay announced after the daemon stops. `withdraw` withdraws them, `keep` "
         "keeps them, and `as_table` keeps them only if the IPVS table is kept too (`-I`). Unless a daemon "
         "starts within 10 s, `as_table` then makes them the last resort, or withdraws them if the routing "
-        "daemon cannot lower routes.",
+        "daemon cannot lower routes. After a crash they wait for 20 s, and then become the last resort, "
+        "also with `keep`; `withdraw` then withdraws them.",
     )
     modules: tuple[str, ...] = keyword(
         "require_module",
@@ -481,7 +482,8 @@ class BgpAnnouncer:
         Flag(),
         default=False,
         doc="In the configurations that `keepalive-ctl` renders, the switches send their default route, and "
-        "the node uses it. While the node lacks that route, it withdraws the addresses of NAT and FULLNAT.",
+        "the node uses it. While the node lacks that route, the addresses of NAT and FULLNAT are the last "
+        "resort.",
     )
     announces_without_default_route: bool = keyword(
         "announce_without_default_route",

@@ -151,6 +151,14 @@ class LoadedConfig:
         return [diagnostic for diagnostic in self.diagnostics if diagnostic.is_loss]
 
     @property
+    def is_complete(self) -> bool:
+        """Whether a block that the configuration lacks is certainly not in the files."""
+        return not any(
+            loss.severity is Severity.ERROR or loss.drops_block or loss.code.startswith("include")
+            for loss in self.losses
+        )
+
+    @property
     def lacks_a_file(self) -> bool:
         """Whether a required include is missing (`includer`, `includea`, …, or any with -e)."""
         return any(diagnostic.exit_class is ExitClass.INCLUDE for diagnostic in self.diagnostics)

@@ -224,7 +224,7 @@ class LocalAddressTask:
         missing = [
             f"there is no interface {name}" for name in absent_links if name in self.configured.values()
         ]
-        self.owner.report([*missing, *outcome.refused])
+        self.owner.report([*missing, *outcome.errors])
         self.log_outcome(outcome)
 
     def _place(

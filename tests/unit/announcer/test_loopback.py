@@ -94,7 +94,7 @@ def test_an_address_that_is_not_wanted_any_more_goes(kernel: Kernel, tmp_path: P
     assert kernel.held == {}
 
 
-def test_a_full_disk_does_not_matter_if_the_kernel_stores_our_mark(
+def test_a_full_disk_keeps_no_address_from_moving(
     kernel: Kernel, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     ours = loopback(kernel, tmp_path)
@@ -103,13 +103,10 @@ def test_a_full_disk_does_not_matter_if_the_kernel_stores_our_mark(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr("keepalive_py.system.stored_files.save", full)
-    if kernel.marks:
-        assert "No space left" in ours.place({A: Position.ANNOUNCE}).refused[0]
-        assert kernel.links_with(A) == {"kavip"}
-    else:
-        with pytest.raises(OSError, match="No space left"):
-            ours.place({A: Position.ANNOUNCE})
-        assert kernel.links_with(A) == set()
+    for position, name in ((Position.ANNOUNCE, "kavip"), (Position.DRAIN, "kadrain")):
+        outcome = ours.place({A: position})
+        assert (outcome.refused, kernel.links_with(A)) == ([], {name})
+        assert "No space left" in outcome.unsaved
 
 
 def test_a_foreign_address_is_never_touched(kernel: Kernel, tmp_path: Path) -> None:

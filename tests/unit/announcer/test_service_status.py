@@ -15,7 +15,7 @@ KEY = ServiceKey(Family.INET, fwmark=1)
 
 
 def service(*, quorum_up: bool) -> Any:
-    return SimpleNamespace(is_up=quorum_up, has_first_verdicts=True, vs=SimpleNamespace(name=None))
+    return SimpleNamespace(is_up=quorum_up, usable=1, has_first_verdicts=True, vs=SimpleNamespace(name=None))
 
 
 def test_a_reload_does_not_mix_up_services() -> None:

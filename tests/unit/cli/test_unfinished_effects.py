@@ -22,7 +22,8 @@ def test_toa_persist_changes_only_the_next_boot(tmp_path, capsys, options, note)
     assert note in capsys.readouterr().err
 
 
-def test_the_status_of_a_killed_announcer_is_only_a_record(tmp_path, capsys):
+def test_the_status_of_a_killed_announcer_is_only_a_record(tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(vips.Client, "get", lambda *_: {"problems": []})
     state = StateDirectory(str(tmp_path))
     state.save(STATUS_FILE, {"running": True})
     state.save(OWNER, {"control": f"{tmp_path}/control", "state_directory": ""})
@@ -38,7 +39,7 @@ def test_the_status_of_a_killed_announcer_is_only_a_record(tmp_path, capsys):
 
 def test_a_withdrawal_without_the_records_is_not_verified(tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(vips, "find_managers", list)
-    monkeypatch.setattr(vips, "withdraw_left", lambda _: (Outcome(), False))
+    monkeypatch.setattr(vips.LeftAddresses, "withdraw", lambda _: (Outcome(), False))
     assert ctl.main(["announcer", "withdraw", f"--state-directory={tmp_path}/none"]) == 0
     assert f"not verified: {tmp_path}/none is missing" in capsys.readouterr().err
 

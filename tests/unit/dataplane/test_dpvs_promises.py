@@ -431,7 +431,7 @@ async def test_a_start_without_the_agent_withdraws_only_if_nothing_forwards(
     agent, process, monkeypatch, listens, managers, withdrawals
 ):
     withdraw = Mock(return_value=(Mock(moved=[], refused=[]), False))
-    monkeypatch.setattr(dpvs_start, "withdraw_left", withdraw)
+    monkeypatch.setattr(dpvs_start.LeftAddresses, "withdraw", withdraw)
     monkeypatch.setattr(dpvs_start, "find_managers", lambda: managers)
     clock = Mock(monotonic=Mock(return_value=0.0))
     monkeypatch.setattr(dpvs_start, "time", clock)
