@@ -52,6 +52,10 @@ class Component:
         for each service. A reload and its preview name the new ones. Change nothing."""
         return ()
 
+    def idle_changes(self, before: Config, after: Config) -> Iterable[str]:
+        """Return a warning for each change between two configurations that has no effect for now."""
+        return ()
+
     async def prepare(self, config: Config) -> None:
         """Get ready for `config` while IPVS still has the table of the previous configuration."""
 

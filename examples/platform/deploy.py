@@ -22,7 +22,7 @@ async def deploy(daemon: Control, service: str, restart: Callable[[str], Awaitab
     servers = [each for each in await daemon.servers(service=service) if each.state != "disabled"]
     servers.sort(key=lambda each: each.state != "drained")
     for address in dict.fromkeys(each.address for each in servers):
-        async with daemon.drained(address, service=service, reason="deployment", wait=60):
+        async with daemon.drained(address, service=service, reason="deployment", wait=60, wait_back=60):
             await restart(address)
             await daemon.wait_healthy(address, service=service)
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
 from keepalive_py.client.formats import pluralize
-from keepalive_py.client.override_lines import override_target
+from keepalive_py.client.override_lines import limited, override_target
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import parse_address
 
@@ -49,12 +49,19 @@ def progress_of(listing: Row, target: Row, created: Sequence[Row]) -> Progress:
 
 def _progress_of_servers(listing: Row, created: Sequence[Row], *, is_local: bool) -> Progress:
     rows = listing["overrides"]
-    present = {(row["service"], row["server"]): row for row in rows if row["action"] == "drain"}
-    count = cut = 0
+    present: dict[tuple[str, str], list[Row]] = {}
+    for row in rows:
+        if row["action"] == "drain":
+            present.setdefault((row["service"], row["server"]), []).append(row)
+    counts: dict[object, int] = {}
+    cut = 0
     for drain in created:
-        row = present.get((drain["service"], drain["server"]))
-        if row is None:
+        # A drain of this node alone tells nothing of the other nodes, so it cannot stand for the cluster's.
+        found = present.get((drain["service"], drain["server"]), ())
+        found = [each for each in found if each.get("cluster") or not drain.get("cluster")]
+        if not found:
             raise KeepaliveError(f"{override_target(drain)} is no longer drained")
+        row = next((each for each in found if each.get("created_at") == drain.get("created_at")), found[-1])
         if row.get("mastered_elsewhere") and not is_local:
             raise KeepaliveError(
                 f"{override_target(drain)} is drained on this node, but its clients come through the master "
@@ -65,7 +72,9 @@ def _progress_of_servers(listing: Row, created: Sequence[Row], *, is_local: bool
         remaining = row["remaining"]
         if remaining is None:
             return Progress(False, f"connections left: unknown ({row['obstacle']})")
-        count += remaining
+        # Each address of a name has the count of the whole name.
+        counts[row["given_as"] if row.get("by_name") else row["service"], row["server"]] = remaining
+    count = sum(counts.values())
     where = " on this node" if any(drain.get("cluster") for drain in created) else ""
     if not count:
         moved = f", after cutting {pluralize(cut, 'UDP flow')}{where}" if cut else ""
@@ -90,3 +99,14 @@ def _progress_of_addresses(drain: Row) -> Progress:
     if unverified:
         return Progress(True, f"{NOT_VERIFIED}: {'; '.join(sorted(unverified))}")
     return Progress(True, "no longer announced")
+
+
+def return_progress(listing: Row) -> tuple[Progress, list[str]]:
+    """Return what `undrain --wait` still waits for, and lines about what it leaves out."""
+    awaited, notes = listing["returning"]["awaited"], listing["returning"]["notes"]
+    lines = list(
+        limited([note if note.startswith("not verified") else f"not awaited: {note}" for note in notes])
+    )
+    if awaited:
+        return Progress(False, f"waiting: {'; '.join(limited(awaited))}"), lines
+    return Progress(True, "no further check is awaited" if notes else "the checks have passed"), lines

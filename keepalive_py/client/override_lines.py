@@ -46,7 +46,7 @@ def deletion_lines(reply: Row) -> Iterator[str]:
         yield "nothing to end"
     remaining_actions = {other["action"] for other in (*still_drained(reply), *still_disabled(reply))}
     for override in reply["deleted"]:
-        if (action := override["action"]) in remaining_actions:
+        if (action := override["action"]) in remaining_actions and not override.get("only_on"):
             yield f"{override_target(override)}: the {action} {override_author(override)} has ended"
         else:
             yield f"{override_target(override)}: no longer {override_action(override)}"
@@ -104,9 +104,11 @@ def other_overrides(reply: Mapping[str, Any]) -> list[Row]:
     """Return the overrides that a change has left, each once.
 
     `kept` are those of the same target that a deletion has left. `prevailing` are in force on its servers or
-    addresses, and `still_drained` are the drains that keep it out.
+    addresses, and `still_drained` are the drains that keep it out. `elsewhere` are those that only another
+    node has.
     """
-    others = (*reply.get("prevailing", ()), *reply.get("kept", ()), *reply.get("still_drained", ()))
+    fields = ("prevailing", "kept", "still_drained", "elsewhere")
+    others = (other for field in fields for other in reply.get(field, ()))
     return list({summary(other): other for other in others}.values())
 
 
@@ -163,7 +165,7 @@ def command_line(command: str, arguments: Mapping[str, Any]) -> str:
             words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
     if arguments.get("force"):
         words.append("--force")
-    if arguments.get("wait"):  # a backup cannot wait for the connections of the master
+    if command == "drain" and arguments.get("wait"):  # a backup cannot wait for the connections of the master
         words.append("--local")
     return shlex.join(words)
 
@@ -176,7 +178,8 @@ def override_author(override: Row) -> str:
 def override_target(override: Row) -> str:
     """Return `10.0.0.5:80 of [192.0.2.1]:tcp:80`, an address, or `the node`."""
     name = override.get("server") or ("the node" if override.get("node") else override["vip"])
-    return f"{name} of {override['service']}" if override.get("service") else str(name)
+    where = f" on {override['only_on']}" if override.get("only_on") else ""
+    return f"{name} of {override['service']}{where}" if override.get("service") else f"{name}{where}"
 
 
 def override_action(override: Row) -> str:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
+from keepalive_py.cluster.decisions.traffic import Routes
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.cluster.membership import Membership, NodeParts
 from keepalive_py.component import Component
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, OnStop
 from keepalive_py.config.blocks.cluster import Cluster, cluster_of
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
@@ -31,6 +33,7 @@ class ClusterComponent(Component):
         self.membership: Membership | None = None
         self._parts = parts
         self._has_started = False
+        self._on_stop = OnStop.KEEP
 
     async def prepare(self, config: Config) -> None:
         """At the start, wait for etcd before the IPVS table is written: overrides may have changed."""
@@ -46,6 +49,8 @@ class ClusterComponent(Component):
         self._has_started = True
 
     async def configure(self, config: Config) -> None:
+        announcers = cast("tuple[BgpAnnouncer, ...]", config.extensions.get("bgp_announcer", ()))
+        self._on_stop = announcers[0].on_stop if announcers else OnStop.KEEP
         if self.membership is not None:
             self.membership.on_configured()  # the first call starts the loops for rollouts and registrations
 
@@ -92,14 +97,21 @@ class ClusterComponent(Component):
             await membership.give_up_turn()
         return why
 
-    async def close(self, *, keep_table: bool) -> None:
-        await self._leave(is_stop=not keep_table)
+    async def release(self, *, keep_table: bool) -> None:
+        if self.membership is not None:
+            self.membership.begin_stop()
 
-    async def _leave(self, *, is_stop: bool) -> None:
+    async def close(self, *, keep_table: bool) -> None:
+        routes = Routes.LOWERED if keep_table and self._on_stop is OnStop.AS_TABLE else Routes.WITHDRAWN
+        await self._leave(
+            is_stop=not keep_table, routes=Routes.KEPT if self._on_stop is OnStop.KEEP else routes
+        )
+
+    async def _leave(self, *, is_stop: bool, routes: Routes = Routes.KEPT) -> None:
         """Leave the cluster. `is_stop` means that the node stops forwarding, unlike one whose table stays.
 
         The node then tries to take the maintenance lock, so that no other node is drained while it is away.
         """
         if self.membership is not None:
-            await self.membership.close(is_stop=is_stop)
+            await self.membership.close(is_stop=is_stop, routes=routes)
             self.membership = None

@@ -37,7 +37,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.decisions.mutations import Action, Decision, Mutation, Stored, decide, successor
@@ -55,10 +56,11 @@ from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.position import REPAIR_KEY
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.system import clocks, log
+from keepalive_py.system.saver import Saver
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed
 
-__all__ = ["COVERED", "DELETED_BY", "RECORDS", "Change", "MutationLog", "Part"]
+__all__ = ["COVERED", "DELETED_BY", "MAX_CHANGES", "RECORDS", "Change", "MutationLog", "Part"]
 
 RECORDS: Final = "orders/"  # prefix of the keys
 HORIZON: Final = "horizon"  # its record has the time up to which old records were removed
@@ -72,6 +74,7 @@ COVERED: Final = "covered"
 LEASE_SLACK: Final = 60.0
 NEVER_WRITTEN: Final = Mutation(time=0.0, step=0, value=None)  # such a key counts as deleted
 MAX_ATTEMPTS: Final = 5
+MAX_CHANGES: Final = 32  # keys in one transaction
 MAX_CONFLICT_TIME: Final = 10.0  # seconds of further attempts, while others write first
 COLLECT_INTERVAL: Final = 3600.0  # seconds
 
@@ -96,6 +99,9 @@ class Change:
     also: Sequence[Write] = ()  # is written in the same transaction
 
 
+Choice = Callable[[str | None], Change | None]
+
+
 class MutationLog:
     """The newest mutation of each key, and the only writer of these keys. Methods that ask etcd raise
     EtcdError."""
@@ -114,6 +120,13 @@ class MutationLog:
         self._names_to_write: set[str] = set()  # names for which etcd needs a write
         self._needs_write = asyncio.Event()  # wakes `run`
         self._applying = asyncio.Lock()
+        self.saver = Saver("the cluster's orders", lambda: partial(self._save, dict(self.known)))
+        # The prefix of the keys that come in bursts. Their readers do not wait for the disk.
+        self.urgent_prefix: tuple[str, ...] = ()
+
+    def _save(self, known: Mapping[str, Mutation]) -> bool:
+        mutations = {name: each.as_json() for name, each in known.items()}
+        return not self._state or self._state.save(FILE, {"cluster": self._cluster, "orders": mutations})
 
     async def load(self) -> None:
         saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
@@ -189,31 +202,37 @@ class MutationLog:
         return mutation.noted_at if mutation else 0.0
 
     async def _apply_newest(
-        self, names: Iterable[str], *, is_complete: bool = False, just_written: Mutation | None = None
+        self,
+        names: Iterable[str],
+        *,
+        is_complete: bool = False,
+        just_written: Mapping[str, Mutation] | None = None,
     ) -> None:
         """Decide which mutation applies for each name, save the known mutations, and then tell the readers.
 
-        `just_written` is a mutation that this node has just written, and that the watch may not have shown
+        `just_written` are mutations that this node has just written, and that the watch may not have shown
         yet.
         """
         notifies_unchanged = is_complete or just_written is not None
         async with self._applying:
-            before = dict(self.known)
+            unsaved = []
             changed = {}
             for name in sorted(set(names) - {HORIZON}):
+                before = self.known.get(name)
                 if just_written is not None:
-                    self._remember_if_newer(name, just_written)
+                    self._remember_if_newer(name, just_written[name])
                 mutation = self._resolve(name)
+                if self.known.get(name) != before:
+                    unsaved.append(name)
                 previous_value = self._reader_values.pop(name, None)
                 if mutation.value is not None:
                     self._reader_values[name] = mutation.value
                 if previous_value != mutation.value or notifies_unchanged:
                     changed[name] = mutation
-            if self.known != before:
-                mutations = {name: asdict(mutation) for name, mutation in self.known.items()}
-                await asyncio.to_thread(
-                    self._state.save, FILE, {"cluster": self._cluster, "orders": mutations}
-                )
+            if unsaved:
+                self.saver.save_soon()
+            if not all(name.startswith(self.urgent_prefix) for name in unsaved):
+                await self.saver.wait()
             await self._notify_readers(changed, is_complete=is_complete)
 
     def _remember_if_newer(self, name: str, mutation: Mutation) -> None:
@@ -285,7 +304,7 @@ class MutationLog:
             # Also write REPAIR_KEY. It tells the other nodes that etcd has been repaired, so
             # that they do not write their own state back.
             writes = [
-                *await self._key_and_record_writes(name, mutation),
+                *await self._key_and_record_writes({name: mutation}),
                 Write(REPAIR_KEY, f"{self._node} {clocks.now():.3f}"),
             ]
             if await self._client.commit(expected, writes):
@@ -308,16 +327,19 @@ class MutationLog:
         # The key is absolute, so that a client with another prefix can use the condition too.
         return {self._client.prefix + name: item.revision}
 
-    async def _key_and_record_writes(self, name: str, mutation: Mutation) -> list[Write]:
-        """Return the writes of a key and its record. A value that expires gets a lease."""
-        lease = NO_LEASE
-        expires_at = times_of(mutation.value).expires_at
-        if expires_at:
-            lease = await self._client.grant_lease(expires_at - clocks.now() + LEASE_SLACK)
-        return [Write(name, mutation.value, lease), _record_write(name, mutation)]
+    async def _key_and_record_writes(self, mutations: Mapping[str, Mutation]) -> list[Write]:
+        """Return the writes of keys and their records. Values that expire together share a lease."""
+        leases = {0.0: NO_LEASE}
+        writes = []
+        for name, mutation in mutations.items():
+            expires_at = times_of(mutation.value).expires_at
+            if expires_at not in leases:
+                leases[expires_at] = await self._client.grant_lease(expires_at - clocks.now() + LEASE_SLACK)
+            writes += [Write(name, mutation.value, leases[expires_at]), _record_write(name, mutation)]
+        return writes
 
-    async def _get_key_and_record(self, name: str) -> dict[str, Item]:
-        return {key: await self._client.get(key) for key in (RECORDS + name, name)}
+    async def _get_key_and_record(self, *names: str) -> dict[str, Item]:
+        return {key: await self._client.get(key) for name in names for key in (RECORDS + name, name)}
 
     async def read(self, name: str) -> Item:
         """Ask etcd for the value that applies to a key. It can be newer than that of `item`."""
@@ -327,7 +349,7 @@ class MutationLog:
     async def change(
         self,
         name: str,
-        choose: Callable[[str | None], Change | None],
+        choose: Choice,
         precondition: Precondition | None = None,
     ) -> bool:
         """Replace the value of a key by compare-and-swap, and apply the new value on this node.
@@ -335,49 +357,63 @@ class MutationLog:
         The callback `choose` gets the present value and returns the change. If it returns None, nothing is
         written, and the result is False. It is called again for each retry, and so is `precondition`.
         """
-        written = await self._compare_and_swap(name, choose, precondition)
-        if written is None:
-            return False
-        await self._apply_newest([name], just_written=written)
-        return True
+        return await self.change_all({name: choose}, precondition)
+
+    async def change_all(
+        self, choices: Mapping[str, Choice], precondition: Precondition | None = None
+    ) -> bool:
+        """Like `change`, for up to MAX_CHANGES keys in one transaction."""
+        written = await self._compare_and_swap(choices, precondition)
+        if written:
+            await self._apply_newest(written, just_written=written)
+        return bool(written)
 
     async def _compare_and_swap(
-        self, name: str, choose: Callable[[str | None], Change | None], precondition: Precondition | None
-    ) -> Mutation | None:
-        """Write the change that `choose` returns, with retries. Return its mutation, or None for no change.
+        self, choices: Mapping[str, Choice], precondition: Precondition | None
+    ) -> dict[str, Mutation]:
+        """Write the changes that the choices return, with retries. Return their mutations.
 
-        If the reply to a write is lost, the next attempt sees from the record whether the write was done.
+        If the reply to a write is lost, the next attempt sees from the records whether the write was done.
         """
-        attempted: Mutation | None = None
-        failure = EtcdError(f"{name} changes all the time: try again")
+        attempted: dict[str, Mutation] = {}
+        failure = EtcdError(f"{next(iter(choices))} changes all the time: try again")
         loop = asyncio.get_running_loop()
         conflicts_end_at = loop.time() + MAX_CONFLICT_TIME
         attempts_left = MAX_ATTEMPTS
         while attempts_left:
             try:
-                items = await self._get_key_and_record(name)
+                items = await self._get_key_and_record(*choices)
             except EtcdError as error:
-                if attempted is None:
+                if not attempted:
                     raise
                 raise EtcdError(f"{error}; it is unknown whether it has the change") from None
-            present = self._decide(name, items).mutation
-            if attempted is not None and present is not None and present.rank == attempted.rank:
+            present = {name: self._decide(name, items).mutation for name in choices}
+            ranks = {name: each.rank for name, each in present.items() if each}
+            if attempted and all(ranks.get(name) == each.rank for name, each in attempted.items()):
                 return attempted  # the previous attempt has succeeded
-            change = choose(present.value if present else None)
-            if change is None:
-                return None
-            attempted = successor(present, change.value, change.at, round(clocks.now(), 3), change.by)
+            attempted = {}
+            also: list[Write] = []
+            for name, before in present.items():
+                if change := choices[name](before.value if before else None):
+                    attempted[name] = successor(
+                        before, change.value, change.at, round(clocks.now(), 3), change.by
+                    )
+                    also += change.also
+            if not attempted:
+                return attempted
             try:
-                writes = [*await self._key_and_record_writes(name, attempted), *change.also]
+                writes = [*await self._key_and_record_writes(attempted), *also]
                 unchanged = await precondition() if precondition else ()
-                if await self._client.commit(_revisions(name, items), writes, unchanged):
+                revisions = {key: item.revision for key, item in items.items()}
+                if await self._client.commit(revisions, writes, unchanged):
                     return attempted
                 if loop.time() < conflicts_end_at:
                     continue
             except EtcdFull:
-                if attempted.value is not None:
+                if any(mutation.value is not None for mutation in attempted.values()):
                     raise
-                await self._client.delete(name)  # a full etcd still deletes; the record follows later
+                for name in attempted:
+                    await self._client.delete(name)  # a full etcd still deletes; the record follows later
                 self._needs_write.set()
                 return attempted
             except EtcdError as error:
@@ -392,7 +428,7 @@ def _revisions(name: str, items: Mapping[str, Item]) -> dict[str, int]:
 
 
 def _record_write(name: str, mutation: Mutation) -> Write:
-    return Write(RECORDS + name, RECORD.encode(asdict(mutation)))
+    return Write(RECORDS + name, RECORD.encode(mutation.as_json()))
 
 
 def _value_for_readers(mutation: Mutation) -> str | None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-__all__ = ["STILL_OUT", "ending_command", "ending_commands"]
+__all__ = ["STILL_OUT", "ending_command", "ending_commands", "missing_text"]
 
 STILL_OUT: Final = "still-out"  # the code of the error whose field `rest` has the overrides to end
 
@@ -40,7 +40,7 @@ def ending_command(override: Mapping[str, Any], control: str = "") -> str:
     else:
         words += ["--node"] if override["node"] else ["--vip", override["vip"]]
     for option, value in (
-        ("--service", override.get("service")),
+        ("--service", override["given_as"] if override.get("by_name") else override.get("service")),
         ("--reason", override["reason"]),
         ("--control", control),
     ):
@@ -48,3 +48,12 @@ def ending_command(override: Mapping[str, Any], control: str = "") -> str:
             # The parser would take a separate word that begins with a dash for an option.
             words += [f"{option}={value}"] if value.startswith("-") else [option, value]
     return shlex.join(words)
+
+
+def missing_text(nodes: Sequence[str]) -> str:
+    """Say that these nodes keep a command from succeeding, and what ends that."""
+    commands = "; ".join(shlex.join(["keepalive-ctl", "cluster", "forget", node]) for node in nodes)
+    verb = "is" if len(nodes) == 1 else "are"
+    return (
+        f"{', '.join(nodes)} {verb} missing, and may still forward; for a node that is off, run: {commands}"
+    )

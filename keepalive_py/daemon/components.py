@@ -92,11 +92,12 @@ class Components:
     def new_substitutions(self, before: Config | None, after: Config | None) -> list[str]:
         """Return a warning for each setting that runs in another way in `after`, and did not in `before`."""
         problems: list[Problem] = []
+        idle = [line for each in self if before and after for line in each.idle_changes(before, after)]
         for component in self:
             if after is not None and (found := list(component.substitutions(after))):
                 known = set(component.substitutions(before or Config()))
                 problems += (problem for problem in found if problem not in known)
-        return list(map(str, merged(problems)))
+        return [*map(str, merged(problems)), *idle]
 
     async def prepare(self, config: Config) -> None:
         for component in self:

@@ -146,11 +146,7 @@ class TeamBackend:
 
     async def list_overrides(self, request: Mapping[str, Any]) -> shapes.Overrides:
         selector = self._select(request["service"], request["server"])
-        return {
-            "persisted": self._balancer.overrides.is_persistent,
-            "overrides": await self._backend.describe_overrides(selector, self._names),
-            "addresses": [],
-        }
+        return await self._backend.describe_overrides(request, selector, self._names)
 
     async def create_override(self, request: Mapping[str, Any], by: str) -> Json:
         _require_server(request)
@@ -158,7 +154,7 @@ class TeamBackend:
 
     async def delete_override(self, request: Mapping[str, Any], by: str) -> Json:
         _require_server(request)
-        deleted = await self._backend.override_requests(self._names).delete(request, by)
+        deleted = await self._backend.end_requests(self._names).delete(request, by)
         # `peer_warning` says whether other nodes, which lack this change, may get the same clients.
         return {**deleted, **self._backend.peer_warning()}
 

@@ -10,9 +10,10 @@ The decision has four stages:
 2. The minimum. depool_threshold keeps some failed primary servers in the pool.
 3. The tier, which is the group of servers that gets new connections. In order of preference: the primaries,
    the backups, the failed primaries that were kept, and the sorry server.
-4. The weight. An override's weight takes precedence. Otherwise it is the configured weight as changed by
-   dynamic checks, reduced during a slow start. A server that a reload has added, or that returns from an
-   override, gets its weight only when it has been checked, unless no other server serves.
+4. The weight. An override's weight takes precedence, unless an agent drains the server. Otherwise it is the
+   configured weight as changed by dynamic checks, reduced during a slow start. A server that a reload has
+   added, or that returns from an override, gets its weight only when it has been checked, unless no other
+   server serves.
 
 A weight of 0 leaves a server in the kernel's table with its connections; a weight of None removes it. For
 example, for a TCP server with `weight 5`:
@@ -193,7 +194,7 @@ def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> S
             return State.DRAINED, None
         return State.DRAINED, 0
     if state in (State.UP, State.KEPT):
-        return state, override.weight  # Action.WEIGHT
+        return state, server.permitted_weight  # Action.WEIGHT
     return state, weight
 
 

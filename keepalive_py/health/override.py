@@ -10,7 +10,11 @@ Overrides do not change health: checks continue, the quorum counts the server as
 no notifications. An override never adds a server to the pool that is down.
 
 The *target* of an override is one virtual server or all of them, and one port of a server or all its ports. A
-target has one override for each reason; see `actors`. Without a reason it has one for each action.
+target has one override for each reason; see `actors`. Without a reason it has one for each action. The
+overrides of the cluster and those of this node alone are two sets, and none replaces one of the other set.
+
+An order by the `name` of a service is one override for each address that the name had then. It also covers
+the addresses that the name has now, which is derived at each lookup and never stored.
 
 The effect depends only on the set of overrides that cover a server. The strictest applies: DISABLE, DRAIN,
 weight 0, another weight. Among equally strict ones it is the most specific (service before port), and then
@@ -19,17 +23,18 @@ the newest weight.
 
 from __future__ import annotations
 
+import contextlib
 import enum
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from keepalive_py import shapes
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.health.actors import account_of, end_of, is_set_by_token, last_expiry
+from keepalive_py.health.actors import Order, account_of, end_of, is_set_by_token, last_expiry
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.net import Endpoint
+from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.printable import printable
 
 Key = tuple[str, str]  # the target: `Override.service` and `Override.server`
@@ -49,40 +54,36 @@ MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot for
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Override:
+class Override(Order):
     """One drain, disable or weight that a person or program has set.
 
-    - `service` is a virtual server's name, or "" for all. `server` is an address or ADDRESS:PORT.
-    - `created_at` and `expires_at` are seconds since the epoch. An `expires_at` of 0 means never.
-    - `by` names the person or the token that has set the override.
+    - `service` is a virtual server's address, or "" for all. `server` is an address or ADDRESS:PORT.
     - `cluster`: the override applies on all nodes of the cluster.
     - `by_team`: a token that is limited to some services has set the override.
-    - `by_token`: any token has set the override, and not a user of the control socket.
-    - `keep_others`: a token's weight leaves its earlier weights with other reasons.
-    - `given_as`: how the request has spelt the virtual server, such as its `name`.
+    - `given_as`: how the request has spelt the virtual server. With `by_name` that was its `name`.
     - `flows_until`: when the wait for a drain ends, if that limits UDP flows; otherwise 0.
-    - `makes_exception`: 0.10.0 has stored the override; see `from_json`.
     """
 
     action: Action
     server: str
     service: str = ""
     weight: int = 0
-    by: str = ""
-    reason: str = ""
-    created_at: float = 0.0
-    expires_at: float = 0.0
     cluster: bool = False
     by_team: bool = False
-    keep_others: bool = False
-    by_token: bool = False
     given_as: str = ""
+    by_name: bool = False
     flows_until: float = 0.0
-    makes_exception: bool = False
 
     @property
     def key(self) -> Key:
         return self.service, self.server
+
+    @property
+    def order(self) -> Hashable:
+        """What is equal for the overrides that one order by name has given to several addresses."""
+        if not self.by_name:
+            return self
+        return self.given_as, self.server, self.created_at, self.reason, self.action, self.cluster
 
     @property
     def strictness(self) -> int:
@@ -99,13 +100,21 @@ class Override:
         return not self.by_team and self.by != account_of(by)
 
     def replaces(self, present: Override) -> bool:
-        """Tell whether this override ends a present one for the same target."""
-        if self.by_team and present.is_locked_for_team(self.by):
+        """Tell whether this override ends a present one for the same target.
+
+        An order by name may cover further addresses, so only that name replaces it here.
+        """
+        has_scope = not present.by_name or (self.by_name and self.given_as == present.given_as)
+        return has_scope and self.supersedes(present)
+
+    def supersedes(self, present: Override) -> bool:
+        """Tell whether this override ends a present one that covers no more than it does."""
+        if self.cluster != present.cluster or (self.by_team and present.is_locked_for_team(self.by)):
             return False
         if self.reason or present.reason:
             return self.reason == present.reason or self._corrects_weight(present)
-        # A drain or disable of one node must neither lengthen one of the cluster, nor be cut short by it.
-        is_apart = self.cluster != present.cluster and (present.cluster or end_of(self) < end_of(present))
+        # The longer drain or disable of one address must not lengthen that of a whole name.
+        is_apart = self.by_name and self.given_as != present.given_as and end_of(self) < end_of(present)
         return self.action is present.action and (self.action is Action.WEIGHT or not is_apart)
 
     def _corrects_weight(self, earlier: Override) -> bool:
@@ -113,15 +122,6 @@ class Override:
         are_weights = self.action is Action.WEIGHT and earlier.action is Action.WEIGHT
         is_own = self.by_token and is_set_by_token(earlier, self.by)
         return are_weights and is_own and not self.keep_others and not earlier.keep_others
-
-    def is_exception_to(self, broader: Override) -> bool:
-        """Tell whether 0.10.0 has set this more specific override to apply instead of `broader`."""
-        is_related = self.reason == broader.reason or self._corrects_weight(broader)
-        has_right = broader.by_team or not self.by_team
-        return self.makes_exception and is_related and has_right and 0 < broader.created_at < self.created_at
-
-    def is_active(self, at: float) -> bool:
-        return not self.expires_at or at < self.expires_at
 
     def flows_end(self, vs: VirtualServer) -> float:
         """Return the Unix time until which a drain spares UDP flows that are still sending."""
@@ -144,16 +144,16 @@ class Override:
             "keep_others": self.keep_others,
             "by_token": self.by_token,
             "given_as": self.given_as,
+            "by_name": self.by_name,
             "flows_until": self.flows_until,
         }
 
     def as_stored(self) -> dict[str, Any]:
-        """Return the form for the state directory and for etcd; see `from_json`."""
-        if self.makes_exception:
-            return {**self.as_json()}
-        has_port = "]:" in self.server or self.server.count(":") == 1
-        is_undated = self.action is Action.WEIGHT and (self.service or has_port)
-        return {**self.as_json(), "created_at": 0 if is_undated else self.created_at, SET_AT: self.created_at}
+        """Return the form for the state directory and for etcd.
+
+        Without SET_AT, a node of 0.11.0 would let a narrower weight outrank a drain.
+        """
+        return {**self.as_json(), SET_AT: self.created_at}
 
     def action_text(self) -> str:
         """Return the action as text for messages."""
@@ -165,12 +165,7 @@ class Override:
 
 
 def from_json(value: Any) -> Override | None:
-    """Return a stored override, or None if `value` is invalid.
-
-    In 0.10.0, a more specific override with a later `created_at` is an exception to a broader one. What that
-    release has stored keeps this effect, and is known by its lack of SET_AT. It must find no exception in
-    what we store, so a weight for one service or port has its time only in SET_AT.
-    """
+    """Return a stored override, or None if `value` is invalid. Some of 0.11.0 have their time in SET_AT."""
     if not isinstance(value, dict):
         return None
     try:
@@ -192,7 +187,7 @@ def from_json(value: Any) -> Override | None:
             by_token=value.get("by_token") is True or value.get("by_team") is True,
             given_as=printable(str(value.get("given_as", ""))),
             flows_until=as_time(value.get("flows_until", 0)),
-            makes_exception=SET_AT not in value,
+            by_name=value.get("by_name") is True,
         )
     except (KeyError, TypeError, ValueError, OverflowError):
         return None
@@ -206,12 +201,12 @@ def as_time(value: Any) -> float:
     return seconds
 
 
-def keys_matching(service: str, server: Endpoint) -> tuple[Key, ...]:
-    """Return the targets that include a server of this virtual server, the most specific first."""
-    with_port = str(server)
-    any_port = str(server.address)
-    any_service = ""
-    return (service, with_port), (service, any_port), (any_service, with_port), (any_service, any_port)
+def host_of(server: str) -> str:
+    """Return the address in ADDRESS or ADDRESS:PORT, in its usual spelling."""
+    for text in (server, server.rpartition(":")[0].strip("[]")):
+        with contextlib.suppress(ValueError):
+            return str(parse_address(text))
+    return server
 
 
 def with_override(present: Sequence[Override], new: Override) -> list[Override]:
@@ -249,11 +244,18 @@ def by_precedence(overrides: Iterable[Override]) -> list[Override]:
 
 
 class Overrides:
-    """The current overrides. `by_key` has the prevailing one of each target, and iteration yields all."""
+    """The current overrides. `by_key` has the prevailing one of each target, and iteration yields all.
+
+    An override that 0.11.0 has got by a name lacks `by_name`, and may have been ended for single addresses.
+    So `spared` has the addresses that such a name had at the upgrade, and only later ones are covered too.
+    """
 
     def __init__(self) -> None:
         self.by_key: dict[Key, Override] = {}
+        self.spared: dict[str, Collection[str]] = {}
         self._outranked: dict[Key, list[Override]] = {}  # the other overrides of each target, by precedence
+        self._keys_by_host: dict[str, tuple[Key, ...]] = {}
+        self._keys_by_name: dict[tuple[str, str], tuple[Key, ...]] = {}  # by `given_as` and server
 
     def __iter__(self) -> Iterator[Override]:
         for key in self.by_key:
@@ -263,15 +265,29 @@ class Overrides:
         """Return the overrides of a target, with the prevailing one first."""
         return [self.by_key[key], *self._outranked.get(key, ())] if key in self.by_key else []
 
+    def of_host(self, server: str) -> list[Override]:
+        """Return the overrides of all ports of a server's address, in all services."""
+        return [each for key in self._keys_by_host.get(host_of(server), ()) for each in self.all_of(key)]
+
     def set(self, key: Key, overrides: Iterable[Override]) -> None:
         """Give a target these overrides and no others."""
         ordered = by_precedence(overrides)
+        before = {each.given_as for each in self.all_of(key)}
+        after = {each.given_as for each in ordered}
+        for name in filter(None, before ^ after):
+            _toggle(self._keys_by_name, (name, key[1]), key)
+        if bool(before) != bool(after):
+            _toggle(self._keys_by_host, host_of(key[1]), key)
         if ordered:
             self.by_key[key] = ordered[0]
             self._outranked[key] = ordered[1:]
-        elif key in self.by_key:
-            del self.by_key[key]
-            self._outranked.pop(key, None)
+        elif before:
+            del self.by_key[key], self._outranked[key]
+
+    def add(self, overrides: Iterable[Override]) -> None:
+        """Add overrides, which replace nothing."""
+        for key, added in by_target(overrides).items():
+            self.set(key, dict.fromkeys([*self.all_of(key), *added]))
 
     def put(self, override: Override) -> None:
         self.set(override.key, with_override(self.all_of(override.key), override))
@@ -285,18 +301,39 @@ class Overrides:
         """Return a copy in which the new overrides are set."""
         copy = Overrides()
         copy.by_key = dict(self.by_key)
+        copy.spared = self.spared
         copy._outranked = dict(self._outranked)
+        copy._keys_by_host = dict(self._keys_by_host)
+        copy._keys_by_name = dict(self._keys_by_name)
         for override in new:
             copy.put(override)
         return copy
 
     def covering(self, vs: VirtualServer, endpoint: Endpoint) -> list[Override]:
         """Return the overrides of a server, the most specific first."""
+        if not self.by_key or (host := str(endpoint.address)) not in self._keys_by_host:
+            return []
+        service, with_port = vs_name(vs), str(endpoint)
         found: list[Override] = []
-        for key in keys_matching(vs_name(vs), endpoint) if self.by_key else ():
-            narrower = [override for override in found if override.makes_exception]
-            found += [each for each in self.all_of(key) if not any(n.is_exception_to(each) for n in narrower)]
-        return found
+        for server in (with_port, host):
+            own = self.all_of((service, server))
+            keys = self._keys_by_name.get((vs.name or "", server), ())
+            others = (each for key in keys if key[0] != service for each in self.all_of(key))
+            named = {each.order: each for each in others if self.covers(each, vs)}
+            if named:
+                orders = {each.order for each in own}
+                own = by_precedence([*own, *(each for order, each in named.items() if order not in orders)])
+            found += own
+        return [*found, *self.all_of(("", with_port)), *self.all_of(("", host))]
+
+    def covers(self, override: Override, vs: VirtualServer) -> bool:
+        """Tell whether an override applies in a virtual server, if that has its real server."""
+        service = vs_name(vs)
+        if override.service in ("", service):
+            return True
+        if not vs.name or override.given_as != vs.name:
+            return False
+        return override.by_name or service not in self.spared.get(vs.name, (service,))
 
     def of(self, vs: VirtualServer, endpoint: Endpoint) -> Override | None:
         """Return the override that applies to the server."""
@@ -307,25 +344,31 @@ class Overrides:
         drains = (override for override in self.covering(vs, endpoint) if override.action is Action.DRAIN)
         return max((drain.flows_end(vs) for drain in drains), default=0.0)
 
-    def next_timestamp(self, now: float) -> float:
-        """Return a unique `created_at` for a new override.
+    def next_timestamp(self, now: float, servers: Iterable[str]) -> float:
+        """Return a `created_at` for a new override that no other of these servers has.
 
         The order of these times decides which override prevails, so two overrides must not share a
         millisecond. After a burst the latest ones are ahead of the clock, and the new one follows them.
         """
-        taken = {override.created_at for override in self}
+        taken = {override.created_at for server in servers for override in self.of_host(server)}
         timestamp = max([round(now, 3), *(time for time in taken if time < now + MAX_LEAD)])
         while timestamp in taken:
             timestamp = round(timestamp + 0.001, 3)
         return timestamp
 
-    def expired(self, at: float) -> list[Override]:
-        return [override for override in self if not override.is_active(at)]
 
-    def next_end(self) -> float | None:
-        """Return the time at which the next override expires, or None if none ever does."""
-        times = (override.expires_at for override in self)
-        return min((time for time in times if time), default=None)
+def _toggle(index: dict[Any, tuple[Key, ...]], name: Hashable, key: Key) -> None:
+    """Add a key to an entry of an index, or remove it if it is there. Copies of the index share entries."""
+    keys = index.pop(name, ())
+    if keys := tuple(other for other in keys if other != key) if key in keys else (*keys, key):
+        index[name] = keys
+
+
+def by_target(overrides: Iterable[Override]) -> dict[Key, list[Override]]:
+    groups: dict[Key, list[Override]] = {}
+    for override in overrides:
+        groups.setdefault(override.key, []).append(override)
+    return groups
 
 
 def permitted_weight(override: Override | None, weight: int) -> int:

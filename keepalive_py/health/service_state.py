@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import enum
+import math
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -76,6 +77,8 @@ class ServerState:
 
     - `override`: the operator's drain, disable or weight.
     - `is_grace_over`: the override is old enough to end UDP flows, if it is a drain.
+    - `returned_at`: when an override last stopped taking it out.
+    - `is_drained_by_agent`: its agent says `drain` or 0%, which prevails over the weight of an override.
     - `ejection`: set while the server is out because its clients fail.
 
     - `awaited`: the checks without whose next result the server gets no clients while others serve.
@@ -100,12 +103,14 @@ class ServerState:
         "failed",
         "finishing_since",
         "kept_despite_failure",
+        "is_drained_by_agent",
         "is_grace_over",
         "last_down_at",
         "override",
         "penalty",
         "penalty_at",
         "ramp_since",
+        "returned_at",
         "returns_from",
         "rs",
         "service",
@@ -133,6 +138,8 @@ class ServerState:
         self.penalty_at = now
         self.override: Override | None = None
         self.is_grace_over = False
+        self.returned_at = -math.inf
+        self.is_drained_by_agent = False
         self.ejection: Ejection | None = None
         self.finishing_since: float | None = None
         self.last_down_at: float | None = None
@@ -155,9 +162,12 @@ class ServerState:
     @property
     def permitted_weight(self) -> int:
         """Return the effective weight after the override; 0 if the server is leaving its dynamic pool."""
-        if self.rs.is_leaving:
+        return self.weight_under(self.override)
+
+    def weight_under(self, override: Override | None) -> int:
+        if self.rs.is_leaving or (override is not None and self.is_drained_by_agent):
             return 0
-        return permitted_weight(self.override, self.weight)
+        return permitted_weight(override, self.weight)
 
     @property
     def is_usable(self) -> bool:
@@ -193,6 +203,17 @@ class ServerState:
         self.override = override
         self.is_grace_over = is_grace_over
         self.count(1)
+
+    def follow_agents(self) -> bool:
+        """Take note of the `percent` of its checks. Return whether `is_drained_by_agent` has changed."""
+        before = self.is_drained_by_agent
+        self.count(-1)
+        self.is_drained_by_agent = self._has_draining_agent()
+        self.count(1)
+        return before != self.is_drained_by_agent
+
+    def _has_draining_agent(self) -> bool:
+        return any(checker.percent == 0 for checker in self.checkers)
 
     def set_awaited(self, checkers: Iterable[CheckerState]) -> None:
         self.count(-1)
@@ -241,6 +262,7 @@ class ServerState:
             checker.server = self
         self.failed = sum(not checker.up for checker in self.checkers) + self.rs.unproven
         self.weight = self.effective_weight()
+        self.is_drained_by_agent = self._has_draining_agent()
 
     def effective_weight(self) -> int:
         """Add every dynamic check's difference to the configured weight, within the kernel's range.

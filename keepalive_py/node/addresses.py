@@ -66,6 +66,13 @@ class HeldAddress:
     # This node may be about to serve it: its VRRP instance is backup or starting, and hears no master.
     is_next: bool = field(default=False, compare=False)
 
+    @property
+    def is_given_up(self) -> bool:
+        """Whether the node does not serve it, and its route is gone as far as that can be verified."""
+        export = self.export or Export(ExportState.WITHDRAWN)
+        may_be_exported = export.state in (ExportState.PENDING, ExportState.EXPORTED) or export.is_unanswered
+        return self.state in (AddressState.UNFIT, AddressState.DRAINED) and not may_be_exported
+
 
 @dataclass(frozen=True, slots=True)
 class Fitness:

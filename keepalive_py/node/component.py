@@ -48,7 +48,7 @@ class Node(Component):
         await self.drains.close()
 
     def problems(self) -> Iterator[Problem]:
-        if self.drains.has_failed:
+        if self.drains.saver.has_failed:
             yield Problem(
                 "drains_not_saved",
                 "a restart would undo the last change of the drains",
@@ -86,6 +86,12 @@ class Node(Component):
         finally:
             self._leaving.remove(addresses)
             self.on_change()
+
+    def drained_until(self) -> float | None:
+        """Return the `expires_at` of the drain of the whole node, if no client can arrive any more."""
+        drain = self.drains.of(None, clocks.now())
+        vips = self.addresses() if drain else []
+        return drain.expires_at if drain and vips and all(vip.is_given_up for vip in vips) else None
 
     def states(self) -> dict[Address, AddressState]:
         """Return the state of each address. If holders differ, the state with most traffic counts."""

@@ -12,7 +12,7 @@ The file is in the daemon's state directory. If the daemon has none (its `StateD
 file is in the state directory of the BGP announcer. `Node` calls `load` for each configuration, which gathers
 the drains in that one file:
 
-1. `_read_files` reads both directories and VRRP_FILE, and notes the files with drains in `_source_files`.
+1. `_read_files` reads both directories and VRRP_FILE, and returns the *source files* that have drains.
 2. `_restore` merges their drains into those in memory.
 3. `_write_file` saves the result, and only then removes the other source files.
 """
@@ -26,14 +26,15 @@ from dataclasses import asdict, dataclass, replace
 from functools import partial
 from typing import Any, Final
 
-from keepalive_py.health.actors import end_of, last_expiry
+from keepalive_py.health.actors import Order, end_of, last_expiry
 from keepalive_py.net import Address
-from keepalive_py.system import clocks, disk
+from keepalive_py.node.orders import OrderStore
+from keepalive_py.system import disk
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
-from keepalive_py.system.tasks import cancel_and_wait, start_loop, start_task
+from keepalive_py.system.tasks import cancel_and_wait, start_task
 
-__all__ = ["ALL", "CLOCK_INTERVAL", "Drain", "Drains", "with_drain"]
+__all__ = ["ALL", "Drain", "Drains", "describe_target", "with_drain"]
 
 
 def _rename_times(content: Json) -> Json:
@@ -47,58 +48,38 @@ ALL: Final = "all"  # stands for every address of the node
 # B's announcer. It is true in a file that a daemon has written to its own state directory.
 PRIVATE: Final = "private"
 COVERED: Final = "covered"
-# Seconds between two looks at the clock while a drain has a deadline. A deadline is a wall-clock time, and
-# has come when the clock first shows it. That clock can jump, so a single long timer could fire at the wrong
-# moment.
-CLOCK_INTERVAL: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True)
-class Drain:
-    """One drain. Times are Unix time; `expires_at` 0 is never.
-
-    `keep_others` is the field of the API's request, by which the library recognizes the drains of its blocks.
-    `by_token` tells that a token has set the drain, and not a user of the control socket.
-    """
-
-    by: str = ""
-    reason: str = ""
-    created_at: float = 0.0
-    expires_at: float = 0.0
-    keep_others: bool = False
-    by_token: bool = False
-
-    def is_active(self, at: float) -> bool:
-        return not self.expires_at or at < self.expires_at
+class Drain(Order):
+    """The order to drain an address or the node."""
 
     def __str__(self) -> str:
         return f"drained by {self.by or 'an operator'}" + (f": {self.reason}" if self.reason else "")
 
 
 ByName = Mapping[str, Sequence[Drain]]
+Sources = list[tuple[StateDirectory, Format]]
 
 
-class Drains:
+class Drains(OrderStore[Drain]):
     """The drains of this node, by *name*: an address as text, or ALL.
 
-    `current` has the prevailing drain of each name. `on_change` is called when a drain begins or ends. All
-    changes go through `_replace_all`, which starts the task `_save_and_expire` that saves them and removes
-    expired drains.
+    `current` has the prevailing drain of each name. `on_change` is called when a drain begins or ends, and
+    `on_expired` gets a line for each whose time is over.
     """
 
     def __init__(self, state: StateDirectory, on_change: Callable[[], None] = lambda: None) -> None:
+        super().__init__("drains")
+        self.on_expired: Callable[[str], object] = lambda text: None
         self.current: dict[str, Drain] = {}
         self._by_name: ByName = {}
         self.directory = state  # where the file is written; `load` may change it to the announcer's
-        # The last change could not be saved.
-        self.has_failed = False
         self._daemon_directory = state
         self._on_change = on_change
-        self._is_dirty = False
         self._loaded_directories: set[str] = set()
-        self._source_files: list[tuple[StateDirectory, Format]] = []  # removed after the next save
+        self._source_files: Sources = []  # removed after the next save
         self._lock = asyncio.Lock()
-        self._task: asyncio.Task[None] | None = None
         self._late_restores: list[asyncio.Task[None]] = []
 
     def of(self, address: Address | None, at: float) -> Drain | None:
@@ -142,16 +123,17 @@ class Drains:
         self._loaded_directories.add(directory.path)
         reading = disk.start(directory.path, partial(self._read_files, directory))
         if await reading.wait_async():
-            self._restore(reading.result())
+            self._restore(*reading.result())
         else:
             # The disk is slow. Go on without the saved drains, and merge them when they arrive.
             self._late_restores.append(start_task(self._restore_late(reading), "saved drains"))
 
-    async def _restore_late(self, reading: disk.Job[ByName]) -> None:
-        self._restore(await reading.result_whenever())
+    async def _restore_late(self, reading: disk.Job[tuple[ByName, Sources]]) -> None:
+        self._restore(*await reading.result_whenever())
 
-    def _restore(self, saved: ByName) -> None:
+    def _restore(self, saved: ByName, sources: Sources) -> None:
         """Merge saved drains into the present ones, which replace those with the same reason."""
+        self._source_files += sources
         merged = dict(saved)
         for name, drains in self._by_name.items():
             reasons = {drain.reason for drain in drains}
@@ -160,45 +142,45 @@ class Drains:
         if saved:
             self._replace_all(merged)
 
-    def _read_files(self, directory: StateDirectory) -> ByName:
+    def _read_files(self, directory: StateDirectory) -> tuple[ByName, Sources]:
         def parse(content: Json) -> list[tuple[str, list[Drain]]]:
             is_foreign = content.pop(PRIVATE, False) and directory.path != self.directory.path
             return [] if is_foreign else parse_each(content.items(), _parse_entry)
 
+        sources = []
         drains = dict(directory.load(FILE, parse) or ())
         if drains:
-            self._source_files.append((directory, FILE))
+            sources.append((directory, FILE))
         if directory is self._daemon_directory:
             vrrp_drain = directory.load(VRRP_FILE, _parse_drain)
             if vrrp_drain:
-                self._source_files.append((directory, VRRP_FILE))
+                sources.append((directory, VRRP_FILE))
                 drains = {ALL: [vrrp_drain], **drains}
-        return drains
+        return drains, sources
 
     async def save(self) -> bool:
         """Write what has changed, and return whether the drains survive a restart."""
-        async with self._lock:
-            if self.directory and (self._is_dirty or self.has_failed):
-                self._is_dirty = False
-                self.has_failed = not await asyncio.to_thread(self._write_file, self._by_name)
-        return bool(self.directory) and not self.has_failed
+        return await self.saver.flush() and bool(self.directory)
 
-    def _write_file(self, drains: ByName) -> bool:
+    def _prepare_write(self) -> Callable[[], bool]:
+        return partial(self._write_file, self.directory, self._by_name, list(self._source_files))
+
+    def _write_file(self, target: StateDirectory, drains: ByName, sources: Sources) -> bool:
+        if not target:
+            return True
         content = {name: _format_entry(entry) for name, entry in drains.items()}
-        if not self.directory.save(FILE, {**content, PRIVATE: bool(self._daemon_directory)}):
+        if not target.save(FILE, {**content, PRIVATE: bool(self._daemon_directory)}):
             return False
-        while self._source_files:
+        for directory, file in sources:
             # Remove the files that the drains came from, except for the one that was just written.
-            directory, file = self._source_files.pop()
-            if (directory.path, file) != (self.directory.path, FILE):
+            self._source_files.remove((directory, file))
+            if (directory.path, file) != (target.path, FILE):
                 directory.remove(file.name)
         return True
 
     async def close(self) -> None:
         await cancel_and_wait(self._late_restores)
-        await self.save()
-        if self._task is not None:
-            await cancel_and_wait([self._task])
+        await self._close()
 
     def _replace_all(self, drains: ByName) -> None:
         # The prevailing drain comes first. `end_of` is infinite for a drain without a deadline.
@@ -206,23 +188,23 @@ class Drains:
             name: sorted(entry, key=end_of, reverse=True) for name, entry in drains.items() if entry
         }
         self.current = {name: entry[0] for name, entry in self._by_name.items()}
-        self._is_dirty = True
-        if self._task is None or self._task.done():
-            self._task = start_loop(self._save_and_expire, "drains")
+        self._changed(self._orders())
         self._on_change()
 
-    async def _save_and_expire(self) -> None:
-        """Save changes and end drains in time, until neither is left to do."""
-        while True:
-            active = {name: self.all_of(name, clocks.now()) for name in self._by_name}
-            if active != self._by_name:
-                self._replace_all(active)
-            await self.save()
-            is_unsaved = self.has_failed or (self._is_dirty and self.directory)
-            is_timed = any(drain.expires_at for entry in self._by_name.values() for drain in entry)
-            if not is_unsaved and not is_timed:
-                return
-            await asyncio.sleep(CLOCK_INTERVAL)
+    def _orders(self) -> list[Drain]:
+        return [drain for entry in self._by_name.values() for drain in entry]
+
+    def _end_expired(self, now: float) -> None:
+        before = self._by_name
+        self._replace_all({name: self.all_of(name, now) for name in before})
+        for name, entry in before.items():
+            for drain in entry:
+                if not drain.is_active(now):
+                    self.on_expired(f"Drain of {describe_target(name)} expired: it was {drain}")
+
+
+def describe_target(name: str) -> str:
+    return "the node" if name == ALL else f"VIP {name}"
 
 
 def with_drain(present: Sequence[Drain], new: Drain) -> list[Drain]:

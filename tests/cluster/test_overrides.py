@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from lab import job_mix
-from lab.cluster_nodes import SERVERS, Node, Nodes, cluster_block
+from lab.cluster_nodes import SERVERS, Node, Nodes
 from lab.etcd import Etcd
 from until import until
 
@@ -200,32 +200,18 @@ async def test_a_short_drain_for_all_nodes_leaves_the_longer_one_of_a_node(clust
 
 async def test_an_error_names_the_servers_that_were_written_before_it(cluster, monkeypatch, capsys):
     mutation_log = cluster[0].membership._mutation_log
-    change = mutation_log.change
+    change_all = mutation_log.change_all
 
-    async def fail_for_b(name, *more):
-        if B in name:
+    async def fail_for_b(choices, *more):
+        if f"overrides/{B}" in choices:
             raise EtcdError("it is gone")
-        return await change(name, *more)
+        return await change_all(choices, *more)
 
-    monkeypatch.setattr(mutation_log, "change", fail_for_b)
+    monkeypatch.setattr(mutation_log, "change_all", fail_for_b)
+    monkeypatch.setattr("keepalive_py.cluster.membership.MAX_CHANGES", 1)
     assert await cluster[0].ctl("weight", A, B, "5") == 1
-    assert f"changed before that: {A}\n" in capsys.readouterr().err
+    assert f"changed before that: the first 1, up to {A}\n" in capsys.readouterr().err
     await wait_tables(cluster, {A: 5, B: 1})
-
-
-async def test_an_override_that_a_reload_extends_belongs_to_the_cluster(nodes, etcd):
-    old = SERVERS.replace("lb_kind", "name shop\nlb_kind").replace("192.0.2.10", "192.0.2.9")
-    new = old.replace("192.0.2.9", "192.0.2.10")
-    both = [await nodes.start(name, old) for name in ("lvs1", "lvs2")]
-    assert await both[0].ctl("drain", A, "--service", "shop") == 0
-    for node in both:
-        overrides = node.daemon.balancer.overrides.overrides
-        await until(lambda overrides=overrides: overrides.by_key)
-        assert await node.daemon.reload(old + new + cluster_block(etcd, node.name))
-        await wait_tables([node], {A: 0, B: 1}, within=0)
-        await until(lambda overrides=overrides: [each.cluster for each in overrides] == [True, True])
-    assert await both[1].ctl("undrain", A, "--service", "shop") == 0
-    await wait_tables(both, {A: 1, B: 1})
 
 
 @pytest.mark.parametrize("seed", range(3))

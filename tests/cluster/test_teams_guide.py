@@ -76,7 +76,7 @@ def undo(site):
 def deploy(site):
     site.visited.discard(BLOG)  # its only server restarts
     site.follow("Deploy without losing a request")
-    assert site.restarts == ["server1", "server2"]
+    assert site.restarts == ["server1"]
 
 
 def canary(site):

@@ -46,12 +46,7 @@ SPREAD_TIME = 3.0  # s in which a node with a quick disk applies what etcd has
 RETURN_TIME = 15.0  # s in which a node follows etcd again, and has checked its servers
 
 # Violations of today's daemon, as a promise and a circumstance of the server for which it is broken.
-KNOWN = {
-    ("last server", "given on another node"),
-    ("wait", "the node is missing"),
-    ("effect", "a local order lies over a shared one"),
-    ("effect", "a local order was ended on another node"),
-}
+KNOWN = set()
 
 
 def service_text(weight):
@@ -237,14 +232,14 @@ class Run:
         takes_out = step.action != "enable" and not step.value
         last_on = await self.nodes_with_only(step.server) if takes_out else set()
         began = self.now
+        has_shared = self.follows(step.node) and began >= self.quiet_from[step.server]
         self.busy[step.server] += 1
-        self.orders.begin(step)
         result = await self.command(step, *words)
         self.busy[step.server] -= 1
         self.unsettle(step.server, SPREAD_TIME * (4 if self.slow else 1))
         effect = IN_FILE if step.action == "enable" else step.value or OUT
         order = Order(effect, (began + step.seconds, self.now + step.seconds) if step.seconds else None)
-        self.orders.end(step, order, result)
+        self.orders.end(step, order, result, has_shared)
         if result is None or result.status:
             return False
         for name in sorted(last_on & self.nodes_without_others(step.server)):

@@ -1,7 +1,8 @@
 """What people may expect of their overrides, from the answers of their commands alone. Pure.
 
-Each person has one shared order for a server, and one local order on each node. A command without a clear
-answer may or may not have worked, so each of these is a set of possible orders.
+Each person has one shared order for a server, and one local order on each node. A local end hides the shared
+one there. A command without a clear answer may or may not have worked, so each of these is a set of
+possibilities.
 """
 
 from collections import defaultdict
@@ -39,21 +40,15 @@ class Orders:
         self.people = people
         self.shared = {key: {None} for key in product(people, servers)}
         self.local = {key: {None} for key in product(nodes, people, servers)}
+        self.is_hidden = {key: {False} for key in self.local}
+        self.is_local_newer = dict.fromkeys(self.local, False)  # for certain
         self.circumstances = defaultdict(set)
         self.full_disks = set()
         self.last_expiry = 0.0
 
-    def begin(self, step):
-        key = step.person, step.server
-        if step.local and self.shared[key] != {None}:
-            self.circumstances[step.node, step.server].add("a local order lies over a shared one")
-        if step.action == "enable" and not step.local:
-            for node in self.nodes:
-                if node != step.node and self.local[node, *key] != {None}:
-                    self.circumstances[node, step.server].add("a local order was ended on another node")
-
-    def end(self, step, order, result):
-        """Note the answer to a command. `result` is None if there was none."""
+    def end(self, step, order, result, has_shared):
+        """Note the answer to a command. `result` is None if there was none. `has_shared`: the node had
+        certainly got all shared orders."""
         if result is None:
             self.circumstances[step.node, step.server].add("its caller has hung up")
         elif result.status == 1 and any(text in result.stderr for text in REFUSALS):
@@ -62,15 +57,22 @@ class Orders:
         key = step.person, step.server
         if order.ends_between:
             self.last_expiry = max(self.last_expiry, order.ends_between[1] + MARGIN)
+        is_end = order.effect == IN_FILE
         if step.local:
-            self._set(self.local, (step.node, *key), order, is_sure)
+            own = (step.node, *key)
+            self._set(self.local, own, None if is_end else order, is_sure)
+            self.is_local_newer[own] = is_sure and has_shared
+            if is_end:
+                self.is_hidden[own] = {True} if is_sure and has_shared else {True, *self.is_hidden[own]}
             if step.node in self.full_disks:
                 self.circumstances[step.node, step.server].add("a local order was not saved")
             return
-        self._set(self.shared, key, None if order.effect == IN_FILE else order, is_sure)
-        for node in self.nodes:
-            if self.local[node, *key] != {None}:
-                self._set(self.local, (node, *key), None, is_sure and order.effect == IN_FILE)
+        self._set(self.shared, key, None if is_end else order, is_sure)
+        for own in ((node, *key) for node in self.nodes):
+            self.is_hidden[own] = {False} if is_sure else {False, *self.is_hidden[own]}
+            self.is_local_newer[own] = False
+            if is_end:
+                self._set(self.local, own, None, is_sure)
 
     @staticmethod
     def _set(orders, key, order, is_sure):
@@ -81,18 +83,24 @@ class Orders:
             orders[key] = {order} if is_sure else {order, *orders[key]}
 
     def may_be_local(self, node, server, now):
-        return any(possible(self.local[node, person, server], now) != {None} for person in self.people)
+        keys = [(node, person, server) for person in self.people]
+        return any(possible(self.local[key], now) != {None} or True in self.is_hidden[key] for key in keys)
 
     def effects(self, node, server, now):
         """Return the effects of which a server must have one: OUT, a weight, or IN_FILE."""
         by_person = []
         for person in self.people:
-            effects = possible(self.local[node, person, server], now)
-            if None in effects:
-                effects |= possible(self.shared[person, server], now)
-                if None not in possible(self.shared[person, server], now):
-                    effects.remove(None)
-            by_person.append({IN_FILE if each is None else each for each in effects})
+            own = node, person, server
+            effects = set()
+            for local, shared, is_hidden in product(
+                possible(self.local[own], now),
+                possible(self.shared[person, server], now),
+                self.is_hidden[own],
+            ):
+                both = {local, None if is_hidden else shared} - {None}
+                is_local_weight = local is not None and self.is_local_newer[own]
+                effects |= {OUT} if OUT in both else {local} if is_local_weight else both or {IN_FILE}
+            by_person.append(effects)
         effects = set()
         for combination in product(*by_person):
             effects |= {OUT} if OUT in combination else set(combination) - {IN_FILE} or {IN_FILE}

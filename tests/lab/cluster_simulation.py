@@ -219,7 +219,8 @@ class History:
             orders.append(command)
             self.world.note(f"{host.name}: {server} {command}")
             if command.value is None:
-                await membership.delete_overrides([("", server)], "root", "")
+                known = [*host.overrides.all_of(("", server)), *await membership.read_overrides([server])]
+                await membership.delete_overrides([each for each in known if each.server == server], "root")
             else:
                 now = round(time.time(), 3)
                 override = Override(action=Action.DRAIN, server=server, by=command.value, created_at=now)

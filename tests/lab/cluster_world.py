@@ -7,6 +7,7 @@ import contextlib
 import json
 import math
 import random
+import secrets
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
@@ -125,9 +126,11 @@ class World:
     @contextlib.contextmanager
     def _patched(self) -> Iterator[None]:
         logger = SimpleNamespace(error=self.note)
+        words = random.Random(0)  # of holds
         with (
             without_disk(),
             mock.patch.object(time, "time", self._unix_time),
+            mock.patch.object(secrets, "token_hex", lambda size: words.randbytes(size).hex()),
             mock.patch.object(follower, "gc_frozen_after", contextlib.nullcontext),
             mock.patch.object(switch_interval, "SLICE_TIME", math.inf),
             mock.patch.multiple(
@@ -208,11 +211,14 @@ class Host:
     async def describe(self) -> Json:
         return {"version": "simulated"}
 
-    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
+    def shared(self) -> list[Override]:
+        return list(self.overrides)
+
+    def share(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> None:
         for key, overrides in wanted.items():
-            self.overrides.set(key, overrides)
-            self._world.on_override(self, key[1], self.overrides.by_key.get(key))
-        return True
+            if set(overrides) != set(self.overrides.all_of(key)):
+                self.overrides.set(key, overrides)
+                self._world.on_override(self, key[1], self.overrides.by_key.get(key))
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         self._use_pool(json.loads(pools.values.get("shop", "[]")))

@@ -61,7 +61,7 @@ async def run(way, keeps=""):
         store = daemon.balancer.overrides
         for script in json.load(sys.stdin):
             if not keeps:
-                await store.delete(list(store.overrides), "the test")
+                store.delete(list(store.overrides), "the test")
             successes = []
             for command, reason, service in script:
                 word, *weight = command.split()

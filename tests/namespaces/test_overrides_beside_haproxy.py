@@ -57,7 +57,7 @@ async def test_no_plain_commands_serve_a_server_that_haproxy_keeps_out(haproxy, 
     async with run_daemon(SERVERS, directory=tmp_path) as node:
         store = node.balancer.overrides
         for commands in (each for count in (1, 2, 3) for each in itertools.product(HAPROXY, repeat=count)):
-            await store.delete(list(store.overrides), "the test")
+            store.delete(list(store.overrides), "the test")
             haproxy("set server b/s state ready; set weight b/s 1")
             for command in commands:
                 word, *weight = command.split()

@@ -32,7 +32,7 @@ def test_the_server_is_up_when_the_script_ends(chain: Chain, tmp_path):
     )
     chain.daemon.start_and_wait()
     path = f"{tmp_path}:{Path(chain.daemon.program).parent}:{os.environ['PATH']}"
-    text = textwrap.dedent(script).replace("checks try $server", f"checks try $server {chain.daemon.config}")
+    text = textwrap.dedent(script)
 
     variables = (f"PATH={path}", f"KEEPALIVE_CONTROL={chain.daemon.control}")
     chain.node.output(["env", *variables, "sh", "-c", text, "deploy", SERVERS[0]])

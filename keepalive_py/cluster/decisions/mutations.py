@@ -39,6 +39,15 @@ class Mutation:
         """A sort key that is higher for the newer mutation."""
         return self.time, self.step, self.value or ""
 
+    def as_json(self) -> dict[str, object]:
+        return {
+            "time": self.time,
+            "step": self.step,
+            "value": self.value,
+            "noted_at": self.noted_at,
+            "by": self.by,
+        }
+
 
 @dataclass(frozen=True, slots=True)
 class Stored:

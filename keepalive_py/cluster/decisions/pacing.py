@@ -12,7 +12,9 @@ from typing import Any, Final
 __all__ = ["is_rate_worth_a_write", "is_urgent", "next_credit", "next_pause"]
 
 # Fields of a node that are only shown. They change with each flap of a server, and etcd keeps each version.
-SHOWN_FIELDS: Final = frozenset({"down", "down_count", "servers", "pool", "digest", "generation", "problem"})
+SHOWN_FIELDS: Final = frozenset(
+    {"down", "down_count", "servers", "pool", "pools", "digest", "generation", "problem"}
+)
 MAX_CREDIT: Final = 10.0  # writes for these fields in a row
 CREDIT_INTERVAL: Final = 30.0  # seconds that earn another one
 MIN_RATE_STEP: Final = 5  # connections a second; below that, a rate doubles by chance

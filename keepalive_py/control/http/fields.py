@@ -30,6 +30,7 @@ class Field:
     doc: str
     type: str = "string"
     required: bool = False
+    max_length: int = MAX_STRING_LENGTH
     default: object = None
     choices: tuple[str, ...] = ()
     least: float | None = None
@@ -42,7 +43,7 @@ class Field:
         if self.choices:
             schema["enum"] = list(self.choices)
         if self.type == "string" and not self.choices:
-            schema["maxLength"] = MAX_STRING_LENGTH
+            schema["maxLength"] = self.max_length
         if self.least is not None:
             schema["minimum"] = self.least
         if self.most is not None:
@@ -61,7 +62,7 @@ class Field:
             raise self.error(f"must be a JSON {self.type}, not {json_type(value)}")
         if isinstance(value, str):
             self.check_text(value)
-            return printable(value)
+            return printable(value, self.max_length)
         if isinstance(value, (int, float)) and not isinstance(value, bool):
             self.check_number(value)
         return value
@@ -73,8 +74,8 @@ class Field:
                 f"is `{value[:80]}`, but must be one of {', '.join(self.choices)}",
                 f"did you mean `{close}`?" if close else "",
             )
-        if len(value) > MAX_STRING_LENGTH:
-            raise self.error(f"has {len(value)} characters, at most {MAX_STRING_LENGTH} are allowed")
+        if len(value) > self.max_length:
+            raise self.error(f"has {len(value)} characters, at most {self.max_length} are allowed")
 
     def check_number(self, value: float) -> None:
         if not abs(value) <= MAX_NUMBER:  # written this way to refuse NaN too

@@ -23,7 +23,8 @@ from keepalive_py.net import Endpoint, Family
 # full has to retry after one and three seconds.
 BACKLOG: Final = 512
 KEEPALIVE_TIMEOUT: Final = 15.0  # seconds between two requests of a connection
-MAX_LINE_LENGTH: Final = 8190  # bytes of the request line, and of one header field
+MAX_LINE_LENGTH: Final = 8190  # bytes of one header field
+MAX_REQUEST_LINE: Final = 80 * 1024  # bytes, for a DELETE that names a thousand servers with IPv6 and ports
 MAX_HEAD_BYTES: Final = 8192
 SHUTDOWN_TIMEOUT: Final = 0.2  # seconds for requests in progress
 CHANGE_TIMEOUT: Final = 5.0  # seconds for those of them that have begun a change
@@ -56,7 +57,7 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
         application.aiohttp_application(),
         access_log=None,
         keepalive_timeout=KEEPALIVE_TIMEOUT,
-        max_line_size=MAX_LINE_LENGTH,
+        max_line_size=MAX_REQUEST_LINE,
         max_field_size=MAX_LINE_LENGTH,
         lingering_time=0.0,  # do not wait for the rest of a body that the handler has left unread
         shutdown_timeout=SHUTDOWN_TIMEOUT,
@@ -92,7 +93,8 @@ def screened(handle: Handler) -> Handler:
 
     async def handle_screened(request: web.BaseRequest) -> web.StreamResponse:
         # Each field has four more bytes: ": " and CRLF.
-        size = len(request.raw_path) + sum(len(name) + len(value) + 4 for name, value in request.raw_headers)
+        size = sum(len(name) + len(value) + 4 for name, value in request.raw_headers)
+        size += 0 if request.method == "DELETE" else len(request.raw_path)
         if size > MAX_HEAD_BYTES:
             error = ApiError(431, "too-large", f"a head may have at most {MAX_HEAD_BYTES} bytes")
         elif request.headers.get("Expect", "").lower() not in ("", "100-continue"):

@@ -66,7 +66,17 @@ WAIT_SECONDS: Final = Field(
     doc="How long the caller will wait for the drain of a server. UDP flows that are still sending go on "
     "for this time, unless their service has a `drain_timeout`.",
 )
-SERVERS: Final = replace(SERVER, doc=f"{SERVER.doc} Separate several servers by commas.")
+SERVERS: Final = replace(SERVER, doc=f"{SERVER.doc} Separate several servers by commas.", max_length=50_000)
+RETURN_SECONDS: Final = replace(
+    WAIT_SECONDS,
+    doc="How long the caller will wait for the servers' checks. Each node then runs them at once. Pass "
+    "`ended` of the answer to `GET /v1/overrides` until nothing is awaited.",
+)
+ENDED: Final = Field(
+    name="ended",
+    default="",
+    doc="The field `ended` of a removal with `wait_seconds`. The answer then has `returning`.",
+)
 ONLY_REASON: Final = Field(
     name="reason",
     default="",
@@ -129,13 +139,14 @@ OVERRIDES: Final = (
         path="/v1/overrides",
         summary="List the overrides of servers and addresses.",
         answer="Each with author, reason, end, and the connections that remain.",
-        query=(SERVICE, SERVER),
+        query=(SERVICE, SERVER, ENDED),
         role=Role.READER,
         scope=Scope.SERVICES,
         shape=shapes.Overrides,
         # Operators get no cached response: SNMP and the cluster change overrides without clearing the cache.
         fresh=True,
         handler=show,
+        errors=(404,),
     ),
     Resource(
         method="POST",
@@ -162,7 +173,7 @@ OVERRIDES: Final = (
         "because an override without a reason remains, these fields are in the error `still-out`.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
-        query=(SERVERS, SERVICE, VIP, NODE, LOCAL, ONLY_REASON, PREFER, CREATED_AT, BEHALF),
+        query=(SERVERS, SERVICE, VIP, NODE, LOCAL, ONLY_REASON, PREFER, CREATED_AT, BEHALF, RETURN_SECONDS),
         handler=delete,
         errors=(404, 409, 503, 504),
     ),

@@ -148,7 +148,8 @@ class DesiredTable:
         addresses = {address for address in parsed if address is not None}
         for index in self.with_servers(addresses):
             endpoints = (server.rs.endpoint for server in self._services[index].servers)
-            if any(str(endpoint.address) in names or str(endpoint) in names for endpoint in endpoints):
+            near = (endpoint for endpoint in endpoints if endpoint.address in addresses)
+            if any(str(endpoint.address) in names or str(endpoint) in names for endpoint in near):
                 yield index
 
     def with_servers(self, addresses: Iterable[Address]) -> list[int]:

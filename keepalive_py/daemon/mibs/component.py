@@ -28,6 +28,7 @@ from keepalive_py.daemon.mibs.global_objects import GLOBALS, ROUTER_ID, global_c
 from keepalive_py.daemon.mibs.route_objects import route_columns
 from keepalive_py.daemon.mibs.vrrp_objects import PREEMPT, PRIORITY, vrrp_columns
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.overrides.end_requests import EndRequests
 from keepalive_py.daemon.overrides.requests import OverrideRequests
 from keepalive_py.daemon.status.context import SnapshotContext
 from keepalive_py.dataplane.fwmark import estimate_counters
@@ -226,7 +227,8 @@ class SnmpComponent(Component):
         failure = None
         try:
             if is_configured_weight and present is not None and present.by == AUTHOR:
-                await requests.delete({**request, "created_at": present.created_at}, AUTHOR)
+                ends = EndRequests(balancer, membership=None)
+                await ends.delete({**request, "created_at": present.created_at}, AUTHOR)
             elif present is not None or not is_configured_weight:
                 await requests.create(request, AUTHOR)
         except ApiError as error:
@@ -243,7 +245,7 @@ class SnmpComponent(Component):
                 ):
                     wanted[key] = [override for override in before if override.key == key]
             if wanted:
-                await store.change(wanted, AUTHOR)
+                store.change(wanted, AUTHOR)
 
         if (
             failure is not None

@@ -1,6 +1,7 @@
-"""Tells the other nodes which drains of the cluster are complete on this one, for `drain --wait`.
+"""Tells the other nodes about this node's overrides: those that only it has, and the drains of the cluster
+that are complete on it, for `drain --wait`.
 
-The result of `completed` is a part of the description that this node publishes in the cluster. `on_change`
+The result of `describe` is a part of the description that this node publishes in the cluster. `on_change`
 has the cluster component publish that description again.
 """
 
@@ -9,14 +10,19 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import ClassVar, Final
+from itertools import islice
+from typing import Any, ClassVar, Final
 
+from keepalive_py.cluster.nodes import MAX_LISTED
+from keepalive_py.cluster.peers import LOCAL_OVERRIDES
 from keepalive_py.component import Component
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.overrides.drain_requests import drain_as_json
 from keepalive_py.daemon.overrides.remaining import count_remaining, read_counters
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.override import Action, Override
-from keepalive_py.system import log
+from keepalive_py.node.drains import Drains
+from keepalive_py.system import clocks, log
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
@@ -42,6 +48,19 @@ class ClusterDrains(Component):
         self._complete: set[Override] = set()
         self._task: asyncio.Task[None] | None = None
         self.on_change = on_change
+
+    def describe(self, drains: Drains) -> dict[str, Any]:
+        """`drains` are those of this node's addresses."""
+        store = self._balancer.overrides
+        rows = (
+            drain_as_json(name, each) for name in drains.current for each in drains.all_of(name, clocks.now())
+        )
+        return {
+            "drained": self.completed(),
+            LOCAL_OVERRIDES: [override.as_json() for override in islice(store.local, MAX_LISTED)],
+            "hidden_overrides": [override.as_json() for override in islice(store.hidden, MAX_LISTED)],
+            "address_drains": list(islice(rows, MAX_LISTED)),
+        }
 
     def completed(self) -> list[str]:
         """Return the names of the drains that are known to be complete.

@@ -19,10 +19,10 @@ from keepalive_py.health.actors import exceeds_limit, may_end
 from keepalive_py.net import Address, parse_address
 from keepalive_py.node.addresses import ExportState, HeldAddress
 from keepalive_py.node.component import Node
-from keepalive_py.node.drains import ALL, Drain, with_drain
+from keepalive_py.node.drains import ALL, Drain, describe_target, with_drain
 from keepalive_py.system import clocks
 
-__all__ = ["DrainRequests"]
+__all__ = ["DrainRequests", "drain_as_json"]
 
 Json = dict[str, Any]
 
@@ -82,11 +82,11 @@ class DrainRequests:
             }
         reason = f": {drain.reason}" if drain.reason else ""
         self._event_log.record(
-            "address_drained", f"{_describe(name)} drained by {by}{reason}", reason="operator", by=by
+            "address_drained", f"{describe_target(name)} drained by {by}{reason}", reason="operator", by=by
         )
         return {
-            "addresses": [{**_as_json(name, drain), "successor": self._successor_of(drain)}],
-            "replaced": [_as_json(name, other) for other in present if other not in others],
+            "addresses": [{**drain_as_json(name, drain), "successor": self._successor_of(drain)}],
+            "replaced": [drain_as_json(name, other) for other in present if other not in others],
             "persisted": await self._node.drains.save(),
         }
 
@@ -104,7 +104,7 @@ class DrainRequests:
         present = self._node.drains.all_of(name, now)
         after = with_drain(present, drain)
         if exceeds_limit(present, after, drain):
-            raise too_many_overrides(_describe(name), by)
+            raise too_many_overrides(describe_target(name), by)
         return after
 
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
@@ -124,19 +124,19 @@ class DrainRequests:
         if deleted:
             remaining = [drain for drain in drains if drain not in deleted]
             self._node.drains.set(name, remaining)
-            text = f"Drain of {_describe(name)} ended by {by}"
+            text = f"Drain of {describe_target(name)} ended by {by}"
             text += "".join(f"; still {drain}" for drain in remaining)
             self._event_log.record("address_undrained", text, reason="operator", by=by)
             await self._node.drains.save()
         reply: Json = {
-            "deleted": [_as_json(name, drain) for drain in deleted],
+            "deleted": [drain_as_json(name, drain) for drain in deleted],
             **self._describe_remaining(name, ended_reason=reason if deleted else None),
-            "persisted": not self._node.drains.has_failed,
+            "persisted": not self._node.drains.saver.has_failed,
         }
         rest = reply["kept"] + reply["prevailing"]
         is_plain = not reason and request.get("created_at") is None
         if (rest and not deleted) or (is_plain and any(not row["reason"] for row in reply["still_drained"])):
-            raise still_out([_describe(name)], rest, reply)
+            raise still_out([describe_target(name)], rest, reply)
         return reply
 
     def _describe_remaining(self, name: str, ended_reason: str | None = None) -> Json:
@@ -158,8 +158,10 @@ class DrainRequests:
         # For each group of addresses that move together, the names whose drains keep it out.
         causes = [drained_names & {ALL, *map(str, group)} for group in groups]
         other_names = sorted({other for names in causes for other in names} - {name})
-        kept = [_as_json(name, drain) for drain in drains.all_of(name, now)]
-        prevailing = [_as_json(other, drain) for other in other_names for drain in drains.all_of(other, now)]
+        kept = [drain_as_json(name, drain) for drain in drains.all_of(name, now)]
+        prevailing = [
+            drain_as_json(other, drain) for other in other_names for drain in drains.all_of(other, now)
+        ]
         are_next = name != ALL and all(row["vip"] and row["reason"] == ended_reason for row in prevailing)
         is_drained = bool(kept) or (all(causes) and not are_next)
         return {
@@ -179,7 +181,7 @@ class DrainRequests:
         exports = self._describe_exports(states)
         described: list[shapes.Json] = []
         for name, drain in self._all():
-            row = _as_json(name, drain)
+            row = drain_as_json(name, drain)
             row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
             row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
             row["successor"] = self._successor_of(drain)
@@ -233,7 +235,7 @@ def _name(request: Mapping[str, Any]) -> str:
         raise bad_request("bad-value", f"`vip` is `{request['vip']}`, which is no address") from None
 
 
-def _as_json(name: str, drain: Drain) -> Json:
+def drain_as_json(name: str, drain: Drain) -> Json:
     return {
         "vip": "" if name == ALL else name,
         "node": name == ALL,
@@ -245,7 +247,3 @@ def _as_json(name: str, drain: Drain) -> Json:
         "keep_others": drain.keep_others,
         "by_token": drain.by_token,
     }
-
-
-def _describe(name: str) -> str:
-    return "the node" if name == ALL else f"VIP {name}"

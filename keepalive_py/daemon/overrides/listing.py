@@ -85,12 +85,31 @@ class OverrideListing:
             for override, remaining in zip(selected, remaining_of_selected, strict=True)
         ]
 
+    def elsewhere(self, selector: Selector) -> list[shapes.Json]:
+        """Return the overrides in which a node differs from its cluster, but for this node's local ones."""
+        if self._membership is None:
+            return []
+        found = [(override, "ended_on", self._membership.node) for override in self._store.hidden]
+        drains = []
+        for peer in self._membership.peers():
+            found += [(override, "only_on", peer.name) for override in peer.local]
+            found += [(override, "ended_on", peer.name) for override in peer.hidden]
+            drains += [{**row, "only_on": peer.name} for row in peer.drain_rows()]
+        is_narrowed = selector.service or self._targets.team_services is not None
+        rows: list[shapes.Json] = [
+            {**override.as_json(), field: node}
+            for override, field, node in found
+            if (not selector.server or matches_server(selector.server, override.server))
+            and (not is_narrowed or any(selector.has(each.vs) for each, _ in self._targets.under(override)))
+        ]
+        return rows if is_narrowed or selector.server else [*rows, *drains]
+
     def _instances_with(self, override: Override, instances: Sequence[InstanceView]) -> list[str]:
         """Return the instances that have an address of the services of a drain that only this node has."""
         if not instances or override.cluster or override.action is not Action.DRAIN:
             return []
         config = self._balancer.running.config
-        services = {service.vs.identity: service.vs for service, _ in self._targets.under(override.key)}
+        services = {service.vs.identity: service.vs for service, _ in self._targets.under(override)}
         return [
             view.name
             for view in instances
@@ -113,7 +132,15 @@ class OverrideListing:
                 or override.service in visible_labels
             )
             has_server = not selector.server or matches_server(selector.server, override.server)
-            has_service = not selector.service or override.service in selected_labels
+            has_service = (
+                not selector.service
+                or override.service in selected_labels
+                or any(
+                    selector.has(service.vs)
+                    and override in overrides.covering(service.vs, server.rs.endpoint)
+                    for service, server in self._targets.under(override)
+                )
+            )
             if is_visible and has_server and has_service:
                 selected.append(override)
         return selected
@@ -146,7 +173,8 @@ class OverrideListing:
         is_shared = override.cluster and override.action is Action.DRAIN
         if local_result.connections != 0 or not is_shared or self._membership is None:
             return local_result
-        blocker = self._membership.drain_blocker(drain_name(override))
+        services = {service for service, _ in self._targets.under(override, of_others=True)}
+        blocker = self._membership.drain_blocker(drain_name(override), services)
         return Remaining(None, f"none on this node, {blocker}") if blocker else local_result
 
     async def _count_servers(

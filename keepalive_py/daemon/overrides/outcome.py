@@ -2,18 +2,53 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import asyncio
+import contextlib
+from collections.abc import Iterable
+from typing import Any, Final
 
+from keepalive_py.cluster.membership import Membership
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
+from keepalive_py.daemon.overrides.targets import Servers
 from keepalive_py.health.decision import State, state_and_weight, tier_of
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Override, Overrides
-from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.plan.desired import place_in, slots
 
-__all__ = ["Servers", "applying", "covering", "idle_servers", "is_in_table", "remaining_overrides"]
+__all__ = ["applying", "covering", "describe_effect", "remaining_overrides"]
 
-Servers = Sequence[tuple[ServiceState, ServerState]]
+SYNC_TIMEOUT: Final = 5.0  # seconds
+RETURN_TIMEOUT: Final = 2.0  # seconds
+
+
+async def describe_effect(
+    balancer: LoadBalancer, servers: Servers, cluster: Membership | None, unconfirmed: Iterable[str] = ()
+) -> dict[str, Any]:
+    """Wait for the checks of returning servers and for the kernel's table, and return the fields that say
+    what has not happened. `cluster` is None if the change is not for other nodes.
+
+    `applied` tells whether the table has followed in time. `idle` are the servers that get no clients for
+    another cause than an override, and `nodes_not_reached` the nodes that do not follow etcd.
+    """
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(RETURN_TIMEOUT):
+            for _, server in servers:
+                while server.awaited and server.returns_from and server.is_usable:
+                    balancer.awaited_result.clear()
+                    await balancer.awaited_result.wait()
+    try:
+        await asyncio.wait_for(balancer.writer.wait_written(), SYNC_TIMEOUT)
+        is_written = True
+    except TimeoutError:
+        is_written = False
+    servers = [
+        (service, server) for service, server in servers if server.service and service in balancer.index
+    ]
+    return {
+        "applied": is_written and is_in_table(balancer, servers),
+        "idle": idle_servers(servers),
+        "nodes_not_reached": sorted({*cluster.missing_nodes(), *unconfirmed}) if cluster else [],
+    }
 
 
 def covering(overrides: Overrides, servers: Servers) -> list[Override]:

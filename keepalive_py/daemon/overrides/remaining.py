@@ -15,8 +15,7 @@ from typing import Final, NamedTuple
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.dataplane.interface import ServiceCounters
 from keepalive_py.dataplane.layer import counters_of
-from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Override, keys_matching
+from keepalive_py.health.override import Override
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.net import Protocol
 from keepalive_py.plan.desired import place_in, slots
@@ -51,26 +50,16 @@ def keys_of(balancer: LoadBalancer, services: Iterable[ServiceState]) -> list[Se
     return [slot.service.key for service in services for slot in slots(service.vs, config, marks)]
 
 
-async def keys_named_by(balancer: LoadBalancer, overrides: Iterable[Override]) -> list[ServiceKey]:
+def keys_named_by(balancer: LoadBalancer, overrides: Iterable[Override]) -> list[ServiceKey]:
     """Return the services of the table in which these overrides name a server."""
-    targets = {override.key for override in overrides}
-    if not targets:
-        return []
-    named = []
-    time_slice = TimeSlice()  # its checkpoints let other tasks run during a long loop
-    for service in balancer.services:
-        name = vs_name(service.vs)
-        if any(targets.intersection(keys_matching(name, rs.endpoint)) for rs in service.vs.real_servers):
-            named.append(service)
-        await time_slice.checkpoint()
-    return keys_of(balancer, named)
+    return keys_of(balancer, (balancer.services[index] for index in balancer.desired.find(overrides)))
 
 
 async def read_counters(
     balancer: LoadBalancer, overrides: Iterable[Override]
 ) -> Mapping[ServiceKey, ServiceCounters]:
     """Return the exact counters that `count_remaining` needs. Raises KeepaliveError, OSError."""
-    return await counters_of(balancer.writer.dataplane, await keys_named_by(balancer, overrides))
+    return await counters_of(balancer.writer.dataplane, keys_named_by(balancer, overrides))
 
 
 async def count_remaining(
@@ -81,29 +70,30 @@ async def count_remaining(
 ) -> list[Remaining]:
     """Return for each override the remaining connections of all servers that it names.
 
-    A server counts even if another override is in force for it. With `services`, only their servers count.
+    A server counts even if another override is in force for it. The overrides of one order by name all get
+    the count of the whole order. With `services`, only their servers count.
     """
-    results = [Remaining(0)] * len(overrides)
+    results = {override.order: Remaining(0) for override in overrides}  # one order is counted once
     time_slice = TimeSlice()
-    # Overrides with the same key name the same servers, so they share one position in `results`.
-    positions = {override.key: position for position, override in enumerate(overrides)}
-    if services is None:
-        services = balancer.services
-    for service in services:
-        name = vs_name(service.vs)
-        for index, rs in enumerate(service.vs.real_servers):
-            for key in positions.keys() & keys_matching(name, rs.endpoint):
-                position = positions[key]
-                total = results[position].connections
+    visible = None if services is None else set(services)
+    for service in [balancer.services[index] for index in balancer.desired.find(overrides)]:
+        for index, rs in enumerate(service.vs.real_servers if visible is None or service in visible else ()):
+            for override in balancer.overrides.overrides.covering(service.vs, rs.endpoint):
+                total = results.get(override.order, Remaining(None)).connections
                 if total is None:  # one unknown count makes the sum unknown
                     continue
-                server_count = count_of_server(balancer, service, index, counters)
-                if server_count.connections is None:
-                    results[position] = server_count
-                else:
-                    results[position] = Remaining(total + server_count.connections)
+                count = count_of_server(balancer, service, index, counters)
+                is_known = count.connections is not None
+                results[override.order] = Remaining(total + (count.connections or 0)) if is_known else count
         await time_slice.checkpoint()
-    return [results[positions[override.key]] for override in overrides]
+    # An override that has ended meanwhile has covered no server above.
+    present = balancer.overrides.overrides
+    return [
+        results[each.order]
+        if each in present.all_of(each.key)
+        else Remaining(None, "the override has changed")
+        for each in overrides
+    ]
 
 
 def count_of_server(

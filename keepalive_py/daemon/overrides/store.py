@@ -4,9 +4,9 @@ An override drains or disables a real server, or sets its weight, without an edi
 `key` is its target: a service and a server. A target can have several overrides with different reasons, of
 which one prevails. `Overrides.by_key` has that one, and `all_of` lists them all, the prevailing one first.
 
-An override that was given by the `name` of a service has a key for each address of that name. When the name
-gains an address, the override is copied to it. The addresses that each name had are saved too, so that an
-edit while the daemon is stopped counts, and an override that was ended for one address stays ended there.
+The overrides of the cluster come from etcd through `share`, and those of this node alone from `put`.
+`overrides` has both sets, without the `hidden` ones: overrides of the cluster that were ended on this node
+only. Those stay hidden until the cluster replaces or ends them.
 
 Overrides are in `overrides.json` of the state directory. Without a state directory they end with this
 process, and the control API says so.
@@ -16,22 +16,21 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.virtual_server import ServiceIdentity
-from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.config.model import Config
+from keepalive_py.control.ending_command import ending_command
 from keepalive_py.control.event_log import EventLog
-from keepalive_py.control.http.errors import ApiError
 from keepalive_py.health.membership import assign_overrides
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Key, Override, Overrides, from_json
+from keepalive_py.health.override import Key, Override, Overrides, by_target, from_json
 from keepalive_py.health.service_state import ServiceState
-from keepalive_py.node.drains import CLOCK_INTERVAL
+from keepalive_py.node.orders import OrderStore
 from keepalive_py.system import clocks, disk, log
-from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, renamed, typed
 from keepalive_py.system.tasks import cancel_and_wait, start_task
@@ -46,18 +45,16 @@ def _from_version_1(saved: Json) -> Json:
 
 FILE: Final = Format("overrides.json", 2, {1: _from_version_1})
 MAX_NAMED: Final = 5  # replaced overrides in one line of the log
-TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
-
-
-Labels = dict[str, list[str]]  # the virtual servers of each `name`, as keys spell them
 
 
 class Saved(NamedTuple):
-    overrides: list[Override]
-    labels: Labels
+    overrides: Sequence[Override] = ()
+    hidden: Sequence[Override] = ()
+    spared: Mapping[str, Collection[str]] = {}
+    followed_ends: Collection[str] = ()
 
 
-class OverrideStore(Component):
+class OverrideStore(OrderStore[Override], Component):
     """The component that holds this node's overrides.
 
     `on_change` gets the overrides whose real servers need another weight now.
@@ -66,81 +63,99 @@ class OverrideStore(Component):
     name: ClassVar[str] = "overrides"
 
     def __init__(
-        self,
-        state: StateDirectory,
-        event_log: EventLog,
-        on_change: Callable[[Iterable[Override]], None],
-        clock: Callable[[], float] = clocks.now,
+        self, state: StateDirectory, event_log: EventLog, on_change: Callable[[Iterable[Override]], None]
     ) -> None:
+        super().__init__(self.name)
+        self.saver.on_turn = self._report_saving
         self.overrides = Overrides()
+        self.hidden = Overrides()
+        self.local: dict[Override, None] = {}  # those of `overrides` that only this node has
+        self.followed_ends: set[str] = set()  # the ends in etcd that must not be applied again
         self.emptied: set[ServiceIdentity] = set()  # services that overrides have left without a server
-        self.unsaved = False  # a restart would find other overrides than apply now
         self.is_persistent = bool(state)  # a StateDirectory without a path is false
-        # Hooks that the daemon sets: one writes overrides to the cluster, and the other follows UDP drains.
-        self.share: Callable[[list[Override]], Awaitable[None]] | None = None
+        self.is_loaded = False
+        # Hooks that the daemon sets. `on_loaded` is called only if the disk was late.
+        self.on_loaded: Callable[[], None] = lambda: None
+        self.on_stored: Callable[[], None] = lambda: None
         self.on_assigned: Callable[[ServiceState], None] = lambda service: None
         self._state = state
         self._event_log = event_log
         self._on_change = on_change
-        self._clock = clock
-        self._loaded = False
+        self._config: Config | None = None
+        self._has_heard_cluster = False
         self._late_restore: asyncio.Task[None] | None = None
-        self._labels: Labels = {}  # as of the last configuration
-        self._copies: list[Override] = []  # made for a configuration that `configure` has not seen yet
-        self._write_lock = asyncio.Lock()
-        self._saves_requested = 0
-        self._saves_done = 0  # the requests that the last finished write has covered
-        self._writes: set[asyncio.Task[Any]] = set()
-        self._expiry_timer: asyncio.TimerHandle | None = None
-        self._retry_timer: asyncio.TimerHandle | None = None
-        self._retry_delay = 0.0  # seconds until the next attempt to save
 
     async def prepare(self, config: Config) -> None:
         """At the start, load the overrides of the last process that have not expired."""
-        if self._loaded:
+        if self._config is not None:
             return
-        self._loaded = True
+        self._config = config
         loading = self._state.start_load(FILE, _parse_saved)
         if await loading.wait_async():
-            self._restore(loading.result() or Saved([], {}))
+            self._watch(self._restore(loading.result() or Saved()))
         else:
             # The disk is slow. Do not delay the start, and apply the overrides when they arrive.
             self._late_restore = start_task(self._restore_late(loading), self.name)
 
     async def configure(self, config: Config) -> None:
+        self._config = config
         if self.emptied:
             self.emptied &= {vs.identity for vs in config.virtual_servers}
-        before = self._labels_in_use()
-        self._labels = {name: [] for name in before}
-        for vs in config.virtual_servers:
-            if vs.name:
-                self._labels.setdefault(vs.name, []).append(vs_name(vs))
-        copies, self._copies = self._copies, []
-        if copies or self._labels_in_use() != before:
-            self._start_write(self._save_copies(copies))
+
+    def idle_changes(self, before: Config, after: Config) -> Iterator[str]:
+        if not self.overrides.by_key:
+            return
+        former = {vs.identity: vs for vs in before.virtual_servers}
+        for vs in after.virtual_servers:
+            old = former.get(vs.identity, vs)
+            weights = {} if old is vs else {rs.endpoint: rs.weight for rs in old.real_servers}
+            for rs in (
+                rs for rs in vs.real_servers if weights and weights.get(rs.endpoint, rs.weight) != rs.weight
+            ):
+                if override := self.overrides.of(vs, rs.endpoint):
+                    yield (
+                        f"weight {rs.weight} of {rs.endpoint} in {vs_name(vs)} has no effect under an "
+                        f"override: {_describe(override)}; to end it: {ending_command(override.as_json())}"
+                    )
 
     async def _restore_late(self, loading: disk.Job[Saved | None]) -> None:
-        if restored := self._restore(await loading.result_whenever() or Saved([], {})):
-            await self._apply(restored)
+        saved = await loading.result_whenever() or Saved()
+        self._apply(self._restore(saved), saved.hidden)
+        self.on_loaded()
 
     def _restore(self, saved: Saved) -> list[Override]:
         """Add the saved overrides that no newer one has replaced, and return them."""
-        now = self._clock()
-        by_key: dict[Key, list[Override]] = {}
-        self._labels = {**saved.labels, **self._labels}
-        for override in saved.overrides:
-            is_replaced = any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
-            if override.is_active(now) and not is_replaced:
-                by_key.setdefault(override.key, []).append(override)
-        restored = []
-        for key, overrides in by_key.items():
+        now = clocks.now()
+        restored = [
+            override
             # Of equal rank the first prevails, and the file has the prevailing override last.
-            self.overrides.set(key, [*reversed(overrides), *self.overrides.all_of(key)])
-            restored += overrides
-        for override in restored:
+            for override in reversed(saved.overrides)
+            if override.is_active(now)
+            and not (override.cluster and self._has_heard_cluster)
+            and not any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
+        ]
+        self.overrides.add(restored)
+        self.overrides.remove(*saved.hidden)
+        self.overrides.spared.update(saved.spared)
+        self.hidden.add(saved.hidden)
+        self.followed_ends.update(saved.followed_ends)
+        self._watch(saved.hidden)
+        self._note(restored)
+        for override in reversed(restored):
             log.info(f"Override restored: {_describe(override)}", server=override.server)
-        self._schedule_expiry()
+        self.is_loaded = True
         return restored
+
+    def _note(self, added: Sequence[Override]) -> None:
+        """List the local overrides, and note the present addresses of names that 0.11.0 has stored."""
+        self.local.update(dict.fromkeys(override for override in added if not override.cluster))
+        spared = self.overrides.spared
+        names = {each.given_as for each in added if each.given_as and not each.by_name} - spared.keys()
+        found: dict[str, list[str]] = {}
+        for vs in self._config.virtual_servers if names and self._config else ():
+            if vs.name and vs.name in names:
+                found.setdefault(vs.name, []).append(vs_name(vs))
+        spared.update(found)
 
     def status(self) -> Mapping[str, Any]:
         overrides = self.overrides.by_key.values()
@@ -149,49 +164,14 @@ class OverrideStore(Component):
     async def close(self, *, keep_table: bool) -> None:
         if self._late_restore is not None:
             await cancel_and_wait([self._late_restore])
-        for timer in (self._expiry_timer, self._retry_timer):
-            if timer is not None:
-                timer.cancel()
+        await self._close()
 
     # ------------------------------------------------------------ table
 
     def assign(self, service: ServiceState) -> None:
         """Give the real servers of a service their overrides."""
-        self._extend_to(service.vs)
-        assign_overrides(service, self.overrides, self._clock())
+        assign_overrides(service, self.overrides, clocks.now())
         self.on_assigned(service)
-
-    def _extend_to(self, vs: VirtualServer) -> None:
-        """If a name has gained this virtual server, copy the overrides that were given by that name.
-
-        A copy applies on this node at once, and does not depend on etcd; `_save_copies` then shares it.
-        """
-        labels = self._labels.get(vs.name or "")
-        if labels is None or vs_name(vs) in labels:
-            return
-        labels.append(vs_name(vs))
-        named = [override for override in self.overrides if override.given_as == vs.name]
-        for override in sorted(named, key=lambda override: override.created_at, reverse=True):
-            copy = replace(override, service=vs_name(vs), makes_exception=False)
-            present = self.overrides.all_of(copy.key)
-            if not any(replace(copy, cluster=other.cluster).replaces(other) for other in present):
-                self.overrides.set(copy.key, [*present, replace(copy, cluster=False)])
-                self._copies.append(copy)
-                self._report("override_set", f"Override extended: {_describe(copy)}", **_subject(copy))
-
-    def _labels_in_use(self) -> Labels:
-        names = {override.given_as for override in self.overrides}
-        return {name: self._labels[name] for name in sorted(names & self._labels.keys())}
-
-    async def _save_copies(self, copies: list[Override]) -> None:
-        await self._save()
-        present = set(self.overrides)
-        shared = [copy for copy in copies if copy.cluster and replace(copy, cluster=False) in present]
-        if shared and self.share is not None:
-            try:
-                await self.share(shared)
-            except ApiError as error:
-                log.event(f"Extended overrides apply only on this node: {error}")
 
     def report_empty_pool(self, service: ServiceState) -> None:
         """Report when overrides leave a virtual server without a usable server, and when that ends."""
@@ -215,26 +195,44 @@ class OverrideStore(Component):
 
     # ------------------------------------------------------------ requests
 
-    async def put(self, *overrides: Override) -> bool:
-        """Apply these overrides. Returns whether they are saved for a restart."""
+    def put(self, *overrides: Override) -> None:
         after = self.overrides.after(overrides)  # a copy with these, and without those that they replace
         # Overrides are only replaced here, so no deletion needs an author.
-        return await self.change({override.key: after.all_of(override.key) for override in overrides}, by="")
+        self.change({override.key: after.all_of(override.key) for override in overrides}, by="")
 
-    async def delete(self, overrides: Sequence[Override], by: str) -> None:
-        ended = set(overrides)
-        wanted = {
-            key: [other for other in self.overrides.all_of(key) if other not in ended]
-            for key in dict.fromkeys(override.key for override in overrides)
-        }
-        await self.change(wanted, by)
+    def delete(self, overrides: Iterable[Override], by: str) -> None:
+        """End overrides on this node. Those of the cluster are hidden."""
+        wanted = {}
+        for key, found in by_target(overrides).items():
+            present = self.overrides.all_of(key)
+            ended = set(found).intersection(present)
+            self.hidden.add(override for override in ended if override.cluster)
+            wanted[key] = [other for other in present if other not in ended]
+        self.change(wanted, by)
 
-    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
-        """Give each key exactly the wanted overrides. Returns whether they are saved for a restart.
+    def shared(self) -> list[Override]:
+        return [override for override in self._orders() if override.cluster]
+
+    def share(self, values: Mapping[Key, Sequence[Override]], by: str) -> None:
+        """Take the overrides that the cluster has for these keys."""
+        self._has_heard_cluster = True
+        wanted = {}
+        for key, shared in values.items():
+            hidden = set(self.hidden.all_of(key))
+            if not hidden.issubset(shared):
+                self.hidden.set(key, hidden.intersection(shared))
+                self._apply((), ())
+            local = (override for override in self.overrides.all_of(key) if not override.cluster)
+            wanted[key] = [*(override for override in shared if override not in hidden), *local]
+        self.change(wanted, by)
+
+    def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> None:
+        """Give each key exactly the wanted overrides.
 
         `by` is logged as the author of the deletion of overrides that nothing replaces.
         """
-        changed: list[Override] = []
+        all_added: list[Override] = []
+        all_removed: list[Override] = []
         for key, overrides in wanted.items():
             present = self.overrides.all_of(key)
             unchanged = set(present).intersection(overrides)
@@ -242,8 +240,14 @@ class OverrideStore(Component):
             removed = [override for override in present if override not in unchanged]
             self.overrides.set(key, overrides)
             self._report_change(added, removed, by)
-            changed += added + removed
-        return await self._apply(changed)
+            all_added += added
+            all_removed += removed
+        if all_added or all_removed:
+            self._apply(all_added, all_removed)
+
+    async def is_saved(self) -> bool:
+        """Wait for the disk, and return whether a restart would find the overrides that apply now."""
+        return await self.saver.flush() and self.is_persistent
 
     def _report_change(self, added: Sequence[Override], removed: Sequence[Override], by: str) -> None:
         for new in added:
@@ -257,108 +261,90 @@ class OverrideStore(Component):
                 text += f"; and {len(others) - MAX_NAMED} more"
             self._report("override_set", text, by=new.by, **_subject(new))
         for old in removed:
-            if not old.is_active(self._clock()):
-                self._report_expiry(old)
+            if not old.is_active(clocks.now()):
+                text = f"Override expired: {old.target_text()} was {_state(old)}"
+                self._report("override_expired", text, **_subject(old))
             elif not any(new.replaces(old) for new in added):
                 text = f"Override deleted by {by}: {old.target_text()} was {_state(old)}"
                 self._report("override_deleted", text, by=by, **_subject(old))
 
-    def _report_expiry(self, override: Override) -> None:
-        text = f"Override expired: {override.target_text()} was {_state(override)}"
-        self._report("override_expired", text, **_subject(override))
-
-    async def _apply(self, changed: Iterable[Override]) -> bool:
-        self._on_change(changed)
-        self._schedule_expiry()
-        return await self._save()
+    def _apply(self, added: Sequence[Override], removed: Sequence[Override]) -> None:
+        for override in removed:
+            self.local.pop(override, None)
+        self._note(added)
+        self._changed(added)
+        self._on_change([*added, *removed])
+        self.on_stored()
 
     def _report(self, kind: str, text: str, **fields: object) -> None:
         log.info(text, kind=kind, **fields)
         self._event_log.record(kind, text, reason="operator", **fields)
 
-    # ------------------------------------------------------------ expiry
+    # ------------------------------------------------------------ expiry and file
 
-    def _schedule_expiry(self) -> None:
-        if self._expiry_timer is not None:
-            self._expiry_timer.cancel()
-            self._expiry_timer = None
-        end = self.overrides.next_end()
-        if end is not None:
-            self._wait_until(end)
+    def _orders(self) -> list[Override]:
+        return [*self.overrides, *self.hidden]
 
-    def _wait_until(self, end: float) -> None:
-        """Call `_expire` at the Unix time `end`. The system's clock can be set meanwhile, so it is read again
-        every CLOCK_INTERVAL.
-        """
-        seconds_left = end - self._clock()
-        loop = asyncio.get_running_loop()
-        if seconds_left > CLOCK_INTERVAL:
-            self._expiry_timer = loop.call_later(CLOCK_INTERVAL, self._wait_until, end)
+    def _end_expired(self, now: float) -> None:
+        self.delete([override for override in self.overrides if not override.is_active(now)], by="")
+        self.hidden.remove(*(override for override in self.hidden if not override.is_active(now)))
+
+    def _report_saving(self) -> None:
+        if self.saver.has_failed:
+            text = "Cannot save overrides: a restart would restore the previous ones; retrying"
+            log.condition("state_not_saved", text)
         else:
-            self._expiry_timer = loop.call_later(max(seconds_left, 0.0) + TIMER_SLACK, self._expire)
-
-    def _expire(self) -> None:
-        expired = self.overrides.expired(self._clock())
-        self.overrides.remove(*expired)
-        for override in expired:
-            self._report_expiry(override)
-        if expired:
-            self._on_change(expired)
-            self._save_soon()
-        self._schedule_expiry()
-
-    # ------------------------------------------------------------ file
-
-    async def _save(self) -> bool:
-        """Return whether the overrides are on the disk. The calls that come during a write share the next."""
-        if not self.is_persistent:
-            return False
-        self._saves_requested += 1
-        number = self._saves_requested
-        async with self._write_lock:
-            if self._saves_done < number:
-                covered = self._saves_requested
-                is_saved = await asyncio.to_thread(self._state.save, FILE, self._file_content())
-                self._saves_done = covered
-                self._on_saved(successful=is_saved)
-            return not self.unsaved
-
-    def _file_content(self) -> Json:
-        """Return what to store. The prevailing override of each target comes last."""
-        entries: list[Any] = []
-        for key in self.overrides.by_key:
-            entries += (override.as_stored() for override in reversed(self.overrides.all_of(key)))
-        return {"overrides": entries, "names": self._labels_in_use()}
-
-    def _save_soon(self) -> None:
-        self._start_write(self._save())
-
-    def _start_write(self, write: Coroutine[Any, Any, Any]) -> None:
-        task = asyncio.get_running_loop().create_task(write)
-        self._writes.add(task)
-        task.add_done_callback(self._writes.discard)
-
-    def _on_saved(self, *, successful: bool) -> None:
-        """Retry after a failure: otherwise a restart would apply an override that was deleted."""
-        if successful and self.unsaved:
             log.info("Overrides are saved again")
-        elif not successful and not self.unsaved:
-            log.condition(
-                "state_not_saved",
-                "Cannot save overrides: a restart would restore the previous ones; retrying",
-            )
-        self.unsaved = not successful
-        self._retry_delay = 0.0 if successful else next_pause(self._retry_delay)
-        if self._retry_timer is not None:
-            self._retry_timer.cancel()
-            self._retry_timer = None
-        if self.unsaved:
-            self._retry_timer = asyncio.get_running_loop().call_later(self._retry_delay, self._save_soon)
+
+    def _prepare_write(self) -> Callable[[], bool]:
+        if not self.is_persistent:
+            return lambda: True
+        if self.overrides.spared:
+            names = {each.given_as for each in self._orders() if not each.by_name}
+            self.overrides.spared = {
+                name: each for name, each in self.overrides.spared.items() if name in names
+            }
+        copy = self.overrides.after(())
+        return partial(self._write, copy, dict(copy.spared), list(self.hidden), sorted(self.followed_ends))
+
+    def _write(
+        self,
+        overrides: Overrides,
+        spared: Mapping[str, Collection[str]],
+        hidden: list[Override],
+        ends: list[str],
+    ) -> bool:
+        entries = [each.as_stored() for key in overrides.by_key for each in reversed(overrides.all_of(key))]
+        content = {
+            "overrides": entries,  # the prevailing override of each target comes last
+            "hidden": [override.as_stored() for override in hidden],
+            "spared": spared,
+            "followed_ends": ends,
+            "names": _addresses_by_name(overrides, spared),
+        }
+        return self._state.save(FILE, content)
+
+
+def _addresses_by_name(overrides: Overrides, spared: Mapping[str, Collection[str]]) -> dict[str, list[str]]:
+    """Return the addresses to which 0.11.0, after a downgrade, need not copy the overrides of each name."""
+    by_order: dict[object, tuple[str, set[str]]] = {}
+    for override in overrides:
+        if override.by_name:
+            by_order.setdefault(override.order, (override.given_as, set()))[1].add(override.service)
+    names = {name: set(services) for name, services in spared.items()}
+    for name, services in by_order.values():
+        names[name] = names.get(name, services) & services
+    return {name: sorted(services) for name, services in names.items()}
 
 
 def _parse_saved(saved: Json) -> Saved:
-    names = typed(saved.get("names", {}), dict)
-    return Saved(parse_overrides(saved), {name: typed(labels, list) for name, labels in names.items()})
+    spared = typed(saved.get("spared", saved.get("names", {})), dict)
+    return Saved(
+        parse_overrides(saved),
+        parse_each(typed(saved.get("hidden", []), list), from_json),
+        {name: [typed(each, str) for each in typed(services, list)] for name, services in spared.items()},
+        [typed(each, str) for each in typed(saved.get("followed_ends", []), list)],
+    )
 
 
 def parse_overrides(saved: Json) -> list[Override]:

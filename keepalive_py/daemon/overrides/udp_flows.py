@@ -21,8 +21,7 @@ from keepalive_py.daemon.overrides.remaining import keys_of
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
 from keepalive_py.dataplane.layer import counters_of
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Action, Override, keys_matching
+from keepalive_py.health.override import Action, Override
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.desired import place_in, slots
@@ -71,7 +70,7 @@ class UdpFlows(Component):
             grace.cut
             for service in self._graces.keys() & services
             for endpoint, grace in self._graces[service].items()
-            if override.key in keys_matching(vs_name(service.vs), endpoint)
+            if override in self._balancer.overrides.overrides.covering(service.vs, endpoint)
         )
 
     def _follow(self, service: ServiceState) -> None:

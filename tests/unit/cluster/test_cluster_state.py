@@ -77,12 +77,15 @@ class Table:
         for override in overrides:
             self.overrides.put(override)
 
-    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
-        for key, overrides in wanted.items():
-            self.overrides.set(key, overrides)
-            if not overrides:
+    def shared(self) -> list[Override]:
+        return [override for override in self.overrides if override.cluster]
+
+    def share(self, values: Mapping[Key, Sequence[Override]], by: str) -> None:
+        for key, shared in values.items():
+            present = self.overrides.all_of(key)
+            self.overrides.set(key, [*shared, *(each for each in present if not each.cluster)])
+            if present and not self.overrides.all_of(key):
                 self.deletions.append((key[1], by))
-        return True
 
 
 def drain(server: str, *, cluster: bool = True, expires_at: float = 0.0) -> Override:

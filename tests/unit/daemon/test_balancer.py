@@ -513,7 +513,7 @@ async def test_all_lines_about_a_server_carry_it_as_a_field(start, tmp_path, cap
     log_setup.configure(Options(foreground=True, log_console=True, log_syslog=False, log_format="json"), "")
     await rig.fails(A)
     await rig.passes(A)
-    await rig.balancer.overrides.put(Override(action=Action.DRAIN, server=A))
+    rig.balancer.overrides.put(Override(action=Action.DRAIN, server=A))
     await rig.dataplane.apply([DeleteDestination(key("10.0.0.1"), Endpoint(parse_address(A), 80))])
     rig.dataplane.refuse_next(errno.ENOMEM, A)
     await rig.reads_again()

@@ -20,9 +20,9 @@ async def test_overrides_and_drains_end_by_the_same_rule(virtual_clock, monkeypa
     offset = time.time() - virtual_clock.now
     loop = asyncio.get_running_loop()
     monkeypatch.setattr(clocks, "now", lambda: loop.time() + offset)
-    store = OverrideStore(StateDirectory(""), EventLog(), lambda _: None, clocks.now)
+    store = OverrideStore(StateDirectory(""), EventLog(), lambda _: None)
     drains = Drains(StateDirectory(""))
-    await store.put(Override(action=Action.DRAIN, server="192.0.2.1", expires_at=clocks.now() + 60))
+    store.put(Override(action=Action.DRAIN, server="192.0.2.1", expires_at=clocks.now() + 60))
     drains.change(ALL, Drain(expires_at=clocks.now() + 60))
     for step in steps:
         await virtual_clock.advance(59 if step == steps[0] else 2)

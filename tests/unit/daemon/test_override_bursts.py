@@ -27,13 +27,13 @@ async def test_a_burst_shares_its_writes(tmp_path, monkeypatch, disk_works):
 
     async def drain(number):
         server = f"10.0.0.{number}"
-        assert await store.put(Override(action=Action.DRAIN, server=server)) == disk_works
+        store.put(Override(action=Action.DRAIN, server=server))
+        assert await store.is_saved() == disk_works
         if disk_works:
             saved = json.loads((tmp_path / "overrides.json").read_text())
             assert server in [each["server"] for each in saved["overrides"]]
 
     await asyncio.gather(*map(drain, range(100)))
+    assert len(writes) == 1
     await store.close(keep_table=False)
-
-    assert len(writes) == 2  # the first override, and all that came meanwhile
-    assert store.unsaved != disk_works
+    assert store.saver.has_failed != disk_works

@@ -15,8 +15,10 @@ from until import until
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon.control_backend import ControlBackend
+from keepalive_py.daemon.overrides.store import FILE
 from keepalive_py.dataplane.interface import Counters
 from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.system import clocks
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format
 
@@ -114,13 +116,13 @@ async def test_inhibited_with_weight_0_gets_no_other_weight(start: Start) -> Non
     assert (await rig.table())[VS] == {f"{A}:80": 0, f"{B}:80": 1}
 
 
-async def test_it_ends_in_time(start: Start) -> None:
+async def test_it_ends_in_time(start: Start, monkeypatch) -> None:
     rig = await start(TWO)
     steering = rig.balancer.overrides
     await give(rig, "drain", A, seconds=3600.0)
     assert (await rig.table())[VS][f"{A}:80"] == 0
-    steering._clock = lambda: time.time() + 3601
-    steering._expire()
+    monkeypatch.setattr(clocks, "now", lambda: time.time() + 3601)
+    steering._on_timer()
     await rig.balancer.writer.wait_synced()
     assert (await rig.table())[VS][f"{A}:80"] == 1
     assert kinds(rig)[-1] == "override_expired"
@@ -251,20 +253,53 @@ async def test_a_name_takes_its_overrides_to_the_addresses_that_it_gains(start, 
     assert await weights_of_a(rig) == [0, expected]
     await rig.reload(config_of(shop(2)))
     await rig.reload(config_of(shop(1, 2).replace("name shop", "")))
-    assert await weights_of_a(rig) == [0, expected]
+    assert await weights_of_a(rig) == [0, 1]
 
 
 @pytest.mark.slow
-async def test_a_restart_extends_an_override_but_not_where_it_was_ended(start, tmp_path):
+async def test_an_order_by_name_ends_only_as_a_whole(start, tmp_path):
     rig = await start(shop(1, 2), state=str(tmp_path))
     await give(rig, "drain", A, service="shop")
-    await lift(rig, A, service="10.0.0.2:80")
-    await rig.reload(config_of(shop(2, 1)))
+    with pytest.raises(ApiError, match=r"also covers \[10.0.0.1\]:tcp:80") as caught:
+        await lift(rig, A, service="10.0.0.2:80")
+    assert caught.value.hint.endswith(f"keepalive-ctl undrain {A} --service shop")
     await rig.stop(keep_table=True)
     rig = await start(shop(1, 2, 3), state=str(tmp_path))
-    assert await weights_of_a(rig) == [0, 1, 0]
-    await lift(rig, A, service="shop")
-    assert await weights_of_a(rig) == [1, 1, 1]
+    assert await weights_of_a(rig) == [0, 0, 0]
+    await rig.reload(config_of(shop(3)))
+    await lift(rig, A, service="10.0.0.3:80")
+    await rig.reload(config_of(shop(1, 2, 3, 4)))
+    assert await weights_of_a(rig) == [1, 1, 1, 1]
+
+
+@pytest.mark.slow
+async def test_an_order_of_the_last_release_covers_its_address_and_later_ones(start, tmp_path):
+    stored = {"action": "drain", "server": A, "service": "[10.0.0.1]:tcp:80", "given_as": "shop", "set_at": 1}
+    content = {"overrides": [stored], "names": {"shop": ["[10.0.0.1]:tcp:80", "[10.0.0.2]:tcp:80"]}}
+    StateDirectory(str(tmp_path)).save(FILE, content)
+    for _ in range(2):
+        rig = await start(shop(1, 2, 3), state=str(tmp_path))
+        assert await weights_of_a(rig) == [0, 1, 0]
+        await give(rig, "weight", B, weight=2)  # saves the file
+        await rig.stop(keep_table=True)
+
+
+async def test_a_name_replaces_its_order_also_after_a_move(start):
+    rig = await start(shop(1))
+    await give(rig, "weight", A, service="shop", weight=0)
+    await rig.reload(config_of(shop(2)))
+    await give(rig, "weight", A, service="shop", weight=5)
+    assert await weights_of_a(rig) == [5]
+    await give(rig, "weight", A, service="10.0.0.2:80", weight=7)
+    assert [override.weight for override in rig.balancer.overrides.overrides] == [7]
+
+
+async def test_an_order_for_one_address_leaves_that_of_the_whole_name(start):
+    rig = await start(shop(1))
+    await give(rig, "drain", A, service="shop", reason="job")
+    await rig.reload(config_of(shop(1, 2)))
+    await give(rig, "disable", A, service="10.0.0.1:80", reason="job")
+    assert (await rig.table())["TCP 10.0.0.2:80"][f"{A}:80"] == 0
 
 
 @pytest.mark.parametrize(

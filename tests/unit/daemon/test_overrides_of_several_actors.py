@@ -171,7 +171,7 @@ def test_each_weight_of_a_burst_is_the_newest() -> None:
     overrides = Overrides()
     overrides.put(Override(action=Action.DRAIN, server=B, created_at=5000.0))  # from a wrong clock
     for number, author in enumerate(("anna", "ci", "ci", "ben", "ci", "anna"), 1):
-        at = overrides.next_timestamp(1000.0)
+        at = overrides.next_timestamp(1000.0, [A, B])
         overrides.put(
             Override(
                 action=Action.WEIGHT, server=A, weight=number, by=author, reason=str(number), created_at=at

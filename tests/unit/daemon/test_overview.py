@@ -53,7 +53,7 @@ async def test_each_state_of_a_server(mock_daemon: StartDaemon) -> None:
     lb = await mock_daemon(CONFIG)
     lb.fail("192.0.2.1:80", "timeout")
     await lb.check_now("192.0.2.1:80")
-    await lb.balancer.overrides.put(Override(action=Action.DRAIN, server="192.0.2.3", by="me"))
+    lb.balancer.overrides.put(Override(action=Action.DRAIN, server="192.0.2.3", by="me"))
     await lb.wait_synced()
     found = await overview(lb.runtime.backend)
     (row,) = found["overview"]

@@ -11,6 +11,7 @@ import pytest
 
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.metrics import Exposition, service_metrics
+from keepalive_py.daemon.overrides.end_requests import EndRequests
 from keepalive_py.daemon.overrides.requests import OverrideRequests
 from keepalive_py.errors import ConfigError
 from keepalive_py.health.verdict import Passed
@@ -42,8 +43,8 @@ async def results(lb, result, *servers):
 async def override(lb, server, action, weight=None, *, force=False):
     request = {"server": server, "service": "", "action": action, "weight": weight, "force": force}
     request |= {"seconds": 0, "reason": "", "local": False}
-    requests = OverrideRequests(lb.balancer, None)
-    await lb.clock.run((requests.create if action else requests.delete)(request, "the test"))
+    handler = OverrideRequests(lb.balancer, None).create if action else EndRequests(lb.balancer, None).delete
+    await lb.clock.run(handler(request, "the test"))
 
 
 async def listing(lb, name):

@@ -74,7 +74,7 @@ Exported = dict[str, set[str]]  # the labels of each name
 @pytest.fixture
 async def exported(mock_daemon: StartDaemon) -> Exported:
     lb = await mock_daemon(CONFIG)
-    await lb.balancer.overrides.put(Override(action=Action.DRAIN, server="10.0.0.1", by="me"))
+    lb.balancer.overrides.put(Override(action=Action.DRAIN, server="10.0.0.1", by="me"))
     await lb.advance(60)
     await lb.runtime.backend.refresh()
     capacity = Exposition()  # a table in memory has no conntrack

@@ -88,7 +88,8 @@ ROWS = [
      f"{connection_limits.MAX_CONNECTIONS} (`connections` in the block `control`); on TCP, one client "
      "address may use a quarter of them", "the oldest idle one is closed"),
     ("a request",
-     f"head {size(server.MAX_HEAD_BYTES)}, body {size(application.MAX_BODY_BYTES)}; "
+     f"head {size(server.MAX_HEAD_BYTES)}, URL of a DELETE {size(server.MAX_REQUEST_LINE)}, "
+     f"body {size(application.MAX_BODY_BYTES)}; "
      f"{connection_limits.HEAD_TIMEOUT:g} s for each", "status 400, 413 or 431"),
     ("the time in which a client reads a response", f"{connection_limits.REQUEST_TIMEOUT:g} s",
      "the connection is closed"),

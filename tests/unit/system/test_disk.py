@@ -137,7 +137,9 @@ async def test_overrides_and_drains_that_a_start_could_not_read_apply_when_the_d
         Override(action=Action.DRAIN, server="192.0.2.1"),
         Override(action=Action.DISABLE, server="192.0.2.2"),
     )
-    await OverrideStore(state, EventLog(), lambda _: None).put(old)
+    store = OverrideStore(state, EventLog(), lambda _: None)
+    store.put(old)
+    await store.close(keep_table=False)
     drains = Drains(state)
     drains.change(ALL, Drain(by="ops"))
     await drains.close()
@@ -147,8 +149,11 @@ async def test_overrides_and_drains_that_a_start_could_not_read_apply_when_the_d
     with stalled(tmp_path):
         await store.prepare(Config())
         await drains.load()
-        assert not await store.put(new)
-    await until(lambda: ALL in drains.current and len(store.overrides.by_key) == 2 and not store.unsaved)
+        store.put(new)
+        assert not await store.is_saved()
+    await until(
+        lambda: ALL in drains.current and len(store.overrides.by_key) == 2 and not store.saver.has_failed
+    )
     await until(lambda: b"192.0.2.1" in (tmp_path / "overrides.json").read_bytes())
     await store.close(keep_table=False)
     await drains.close()

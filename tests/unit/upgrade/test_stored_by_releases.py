@@ -274,7 +274,7 @@ async def test_each_value_of_etcd_is_read(release, state):
             in parsed(mutation_log.MutationLog(None, state, "web", "lvs1"), mutation_log.RECORDS, name).value
         )
     entered = {key.removeprefix(KNOWN_NODES): item for key, item in (await read(KNOWN_NODES)).items.items()}
-    known_nodes = KnownNodes(None, present=tuple)
+    known_nodes = KnownNodes(None, "", present={}, own_word=None)
     await known_nodes.update(entered, is_complete=True)
     assert list(known_nodes.missing()) == sorted(entered)
     assert saved == {}
