@@ -261,3 +261,13 @@ async def test_only_the_etcd_in_memory_can_be_cut_off(mock_daemon, scripted_serv
     lb = await mock_daemon(f"{SERVICE}cluster {{\nendpoint http://127.0.0.1:{server.port}\n}}\n")
     with pytest.raises(RuntimeError, match="own etcd"):
         lb.fail_etcd()
+
+
+@pytest.mark.parametrize(("take_out", "put_back"), [("drain", "undrain"), ("disable", "enable")])
+async def test_the_calls_for_overrides_act_on_all_nodes_as_the_commands_do(cluster, take_out, put_back):
+    await getattr(cluster["lb1"], take_out)(A)
+    await cluster.advance(1)
+    assert await cluster.reached(VIP) == {name: [B] for name in NODES}
+    await getattr(cluster["lb2"], put_back)(A)
+    await cluster.advance(5)
+    assert await cluster.reached(VIP) == {name: [A, B] for name in NODES}
