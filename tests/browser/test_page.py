@@ -73,7 +73,7 @@ async def test_a_server_that_goes_down_is_seen_with_its_reason(page: Page, show:
     seen.daemon.fail(ONE, "timeout")
     await seen.daemon.check_now(ONE)
     await page.until(f"{ROW}.getAttribute('aria-label').includes('degraded, 2 of 3 servers up')")
-    assert f"{ONE} (timeout)" in await text_of(page, "#attention")
+    assert f"{ONE} (TCP_CHECK timeout" in await text_of(page, "#attention")
     feed = await page.until("document.querySelector('#events').innerText.includes('Removing') && true")
     assert feed
     assert "timeout" in await text_of(page, "#events")

@@ -6,6 +6,7 @@ const CHANGE_TIMEOUT = 30000; // ms; a drain waits up to 25 s for another node t
 const MAX_SILENCE = 12000; // ms; the daemon writes to a quiet stream every 4 s
 const MAX_PAUSE = 4000; // ms until the stream is opened again
 const STORAGE_KEY = "keepalive_py token";
+const LINK_KEY = "keepalive_py link";
 
 /** `plain` is the message without the hint, which is for other clients. */
 export class Unauthorised extends Error {
@@ -41,24 +42,26 @@ export async function enter() {
   const [, kind, value] = LINK.exec(location.hash) || [];
   if (!kind) return;
   history.replaceState(null, "", location.pathname);
-  if (kind === "token") setToken(value);
-  else {
-    setToken("");
-    setToken((await ask("POST", "/session", { once: value })).token);
-  }
+  if (kind === "token") return setToken(value);
+  sessionStorage.setItem(LINK_KEY, "yes");
+  setToken((await ask("POST", "/session", { once: value })).token); // a used link leaves the present token
 }
 
-export async function ask(method, path, body) {
+/** Tell whether `keepalive-ctl dashboard` serves the page. It knows no tokens, only its links. */
+export const needsLink = () => Boolean(sessionStorage.getItem(LINK_KEY));
+
+export async function ask(method, path, body, signal) {
   const timeout = method === "GET" ? RESPONSE_TIMEOUT : CHANGE_TIMEOUT;
   const response = await fetch(path, {
     method,
     headers: headers(body === undefined ? {} : { "Content-Type": "application/json" }),
     body: body === undefined ? undefined : JSON.stringify(body),
-    signal: AbortSignal.timeout(timeout),
+    signal: AbortSignal.any([AbortSignal.timeout(timeout), signal].filter(Boolean)),
     cache: "no-store",
   }).catch((error) => {
+    if (error instanceof TypeError && (signal || method !== "GET")) throw new Error("No response from the daemon.");
     if (error.name !== "TimeoutError") throw error;
-    if (method === "GET") throw new Error(`none within ${timeout / 1000} s`);
+    if (method === "GET" && !signal) throw new Error(`none within ${timeout / 1000} s`);
     throw new Error(`The daemon has not answered within ${timeout / 1000} s. It may still have made the change.`);
   });
   if (response.ok) return response.json();

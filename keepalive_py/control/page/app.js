@@ -1,7 +1,7 @@
 // Polls the API, shows the result, and warns when the data is old.
 
 import { $, age, clock, dress, h, many, say, toast } from "./dom.js";
-import { Unauthorised, enter, follow, get, hasLink, hasToken, setToken } from "./api.js";
+import { Unauthorised, enter, follow, get, hasLink, hasToken, needsLink, setToken } from "./api.js";
 import { makeActions } from "./actions.js";
 import { forget, showDetail } from "./detail.js";
 import { VirtualList } from "./list.js";
@@ -116,6 +116,9 @@ function askForToken(reason) {
   setToken("");
   say($("entry-trouble"), reason);
   $("entry-trouble").hidden = !reason;
+  say($("entry-title"), needsLink() ? "New link required" : "Token required");
+  $("entry-link").hidden = !needsLink();
+  for (const part of $("entry").querySelectorAll("#entry-kept, .field, .buttons")) part.hidden = needsLink();
   if (!$("entry").open) $("entry").showModal();
 }
 
@@ -163,8 +166,11 @@ function show() {
 function showList() {
   const services = selected(view.filter, $("sort").value, $("find").value);
   list.set(services);
-  $("nothing").hidden = services.length > 0;
-  say($("nothing"), store.services.length ? "No service matches." : "No services are configured.");
+  const isSearch = $("find").value.trim() !== "";
+  const hidden = isSearch ? selected("all", "config", $("find").value).length - services.length : 0;
+  $("nothing").hidden = services.length > 0 && !hidden;
+  if (hidden) say($("nothing"), `The filter “${FILTERS[view.filter]}” hides ${many(hidden, "matching service")}.`);
+  else say($("nothing"), store.services.length ? "No service matches." : "No services are configured.");
 }
 
 function showFilters() {
@@ -199,7 +205,7 @@ function showFilters() {
 function showLink() {
   if (view.locked) {
     dress($("link"), "link stale");
-    say($("link-text"), "needs a token");
+    say($("link-text"), needsLink() ? "needs a new link" : "needs a token");
     document.body.classList.toggle("lost", view.answered > 0);
     $("banner").hidden = true;
     return;
@@ -267,9 +273,17 @@ function close() {
   $("rows").focus({ preventScroll: true });
 }
 
+function decoded(text) {
+  try {
+    return decodeURIComponent(text);
+  } catch {
+    return text; // somebody has typed a stray %
+  }
+}
+
 async function followAddress() {
   if (hasLink()) return location.reload(); // a link with a token was pasted into this tab
-  const name = location.hash.startsWith("#/") ? decodeURIComponent(location.hash.slice(2)) : null;
+  const name = location.hash.startsWith("#/") ? decoded(location.hash.slice(2)) : null;
   if (name !== view.open) forget();
   view.open = name;
   list.choose(name);
@@ -286,9 +300,9 @@ async function followAddress() {
 
 async function refreshOverrides() {
   const { overrides, drains } = store.summary; // for a team, `overrides` omits those of all services
-  const mayHaveSome = overrides || drains?.length || store.isTeam;
-  const found = mayHaveSome ? await get("/v1/overrides") : { addresses: [], overrides: [] };
-  store.overrides = [...found.addresses, ...found.overrides];
+  const mayHaveSome = overrides || drains?.length || store.isTeam || store.cluster;
+  const found = mayHaveSome ? await get("/v1/overrides") : { addresses: [], overrides: [], elsewhere: [] };
+  store.overrides = [...found.addresses, ...found.overrides, ...found.elsewhere];
 }
 
 async function refreshDetail() {
@@ -299,9 +313,11 @@ async function refreshDetail() {
     : { overrides: [] };
   if (view.open !== name) return;
   const row = found.services.find((each) => each.service === name) || found.services[0]; // a mark selects both families
-  if (row) return showDetail({ ...row, overrides }, act, close);
+  if (row) return showDetail({ ...row, overrides }, act, close, $("find").value);
   toast(`${name} is no longer configured.`);
-  close();
+  history.replaceState(null, "", location.pathname); // or Back would lead here again
+  followAddress();
+  $("rows").focus({ preventScroll: true });
 }
 
 /** Show the results of a search from their beginning. */
@@ -339,6 +355,7 @@ document.addEventListener("keydown", (event) => {
   } else if (event.key === "/" && !typing) {
     event.preventDefault();
     $("find").focus();
+    $("find").select();
   } else if (event.key === "ArrowDown" && event.target === $("find")) $("rows").focus();
   else if (event.key === "Enter" && event.target === $("find")) list.pickHere();
 });

@@ -2,11 +2,11 @@
 
 import { $, age, count, fill, h, short, took, when } from "./dom.js";
 import { covers, overrideLine } from "./overrides.js";
-import { endpoint } from "./search.js";
+import { endpoint, wordsOf } from "./search.js";
 import { draw, spark } from "./spark.js";
-import { MARKS, append, describeState, store, worstFirst } from "./store.js";
+import { MARKS, append, describeState, shownState, store, worstFirst } from "./store.js";
 
-const MAX_FULL_SERVERS = 12; // in a larger pool, failed servers come first and healthy ones get one line
+const MAX_FULL_SERVERS = 12; // in a larger pool, sought and failed servers come first and healthy ones get one line
 
 let curves = new Map(); // connections by server, for the open service
 
@@ -15,8 +15,8 @@ export function forget() {
   $("detail").hidden = true;
 }
 
-/** Show a row of /v1/services, with its `overrides`. Focus and scroll position stay. */
-export function showDetail(full, act, close) {
+/** Show a row of /v1/services, with its `overrides`. Focus and scroll position stay. `sought` is the search text. */
+export function showDetail(full, act, close, sought) {
   const place = $("detail"),
     service = store.byName.get(full.service);
   fill(place, [
@@ -36,14 +36,19 @@ export function showDetail(full, act, close) {
       ),
     ),
     facts(full, service),
-    h("ul", { class: "servers" }, ...serverItems(full, act)),
+    h("ul", { class: "servers" }, ...serverItems(full, act, wordsOf(sought))),
   ]);
   place.hidden = false;
 }
 
-function serverItems(full, act) {
+function serverItems(full, act, words) {
   const isLarge = full.real_servers.length > MAX_FULL_SERVERS;
-  const servers = isLarge ? [...full.real_servers].sort(worstFirst) : full.real_servers;
+  const servers = full.real_servers.map((each) => ({ ...each, state: shownState(each.state, each.effective_weight) }));
+  const likeness = ({ address, port }) => {
+    const place = endpoint(address, port);
+    return words.includes(place) || words.includes(address) ? 2 : Number(words.some((word) => place.includes(word)));
+  };
+  if (isLarge) servers.sort((a, b) => likeness(b) - likeness(a) || worstFirst(a, b));
   return servers.map((server) => {
     const isBrief = isLarge && server.state === "up" && !server.override;
     return h("li", { class: isBrief ? "brief" : null }, serverOf(full, server, act, isBrief));
@@ -129,6 +134,7 @@ const LABELS = {
   kept: "down, kept in the pool",
   suppressed: "up, suppressed for flapping",
   waiting: "up, waiting for the quorum, DNS or a check",
+  weightless: "up, at weight 0",
   standby: "up, on standby",
   closed: "closed, no access control",
   ejected: "ejected, clients fail",
@@ -167,7 +173,7 @@ function buttons(full, server, place, state, act) {
       },
       word,
     );
-  return [make("Check now", "check"), make("Drain…", "drain")];
+  return [server.checks.length ? make("Check now", "check") : null, make("Drain…", "drain")];
 }
 
 function checkOf(check) {

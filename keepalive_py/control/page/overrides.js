@@ -6,14 +6,16 @@ import { store } from "./store.js";
 const MAX_SHOWN = 200;
 const STATES = { drain: "drained", disable: "disabled" };
 
-export const targetOf = (override) => override.server || override.vip || "this node";
+export const targetOf = (override) => override.server || override.vip || (override.only_on ? "the node" : "this node");
 
 /** "10.0.0.1 in all services: drained by anna: new disk" */
 export function describe(override) {
-  const name = override.service_name ? `${override.service_name} ` : "";
+  const given = override.service_name || (override.by_name && override.given_as);
+  const name = given ? `${given} ` : "";
+  const node = override.only_on ? ` on ${override.only_on}` : "";
   const scope = !override.server ? "" : override.service ? ` in ${name}${override.service}` : " in all services";
   const state = STATES[override.action] || `weight ${override.weight}`;
-  return `${targetOf(override)}${scope}: ${state} by ${override.by || "unknown"}: ${override.reason || "no reason"}`;
+  return `${targetOf(override)}${scope}${node}: ${state} by ${override.by || "unknown"}: ${override.reason || "no reason"}`;
 }
 
 /** Tell whether an override is for a server, given as ADDRESS:PORT. */
@@ -26,6 +28,8 @@ export function overrideLine(override, act) {
 }
 
 function ending(override, act) {
+  if (override.ended_on) return h("i", {}, `ended on ${override.ended_on}`);
+  if (override.only_on && !override.server) return h("i", {}, `end it on ${override.only_on}`);
   if (store.isTeam && !override.by_team) return h("i", {}, "ask an operator");
   return h(
     "button",

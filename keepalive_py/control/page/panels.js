@@ -195,7 +195,7 @@ function line(note, open) {
 
 /** Show the first reason for a refusal. Its remedies and further causes are a click away. */
 function folded(text) {
-  const end = /(?<=\)): |\. /.exec(text);
+  const end = /(?<=\))(?<!\d \([^()\s]*\)): |\. (?=[A-Z`])/.exec(text); // not after the name in "192.0.2.1:80 (shop): "
   if (!end) return h("small", {}, text);
   return h(
     "small",
@@ -228,7 +228,9 @@ function* troubles() {
       yield {
         state: "bad",
         title: service.title,
-        text: [describeState(service), counts(service.servers)].filter(Boolean).join(": ") + outages.get(service.name),
+        text:
+          [describeState(service), counts(service.servers), some(failures(service))].filter(Boolean).join(": ") +
+          outages.get(service.name),
         isProblem: Boolean(outages.get(service.name)),
         service: service.name,
         more: service.quorum_up ? "" : age(store.at - service.changed_at), // the time is that of the quorum
@@ -305,13 +307,19 @@ function hasRecovered({ newest_version: newest, nodes }) {
   );
 }
 
+const some = (names) =>
+  names.length > 3 ? `${names.slice(0, 3).join(", ")} and ${names.length - 3} more` : names.join(", ");
+
+const failures = (service) =>
+  service.servers.filter(([, , , , , said]) => said).map(([name, , , , , said]) => `${name} (${said})`);
+
 /** Report a server that is down in several services once, and the servers of one service together. */
 function* downServers() {
   const found = new Map(),
     alone = new Map();
   for (const service of store.services) {
     if (service.state === "bad") continue; // reported as a whole
-    for (const [name, state, , , why] of service.servers) {
+    for (const [name, state, , , reason, why = reason] of service.servers) {
       if (state !== "down" && state !== "kept") continue;
       const known = found.get(name) || { why: state === "kept" ? `${why}, kept in the pool` : why, services: [] };
       known.services.push(service);
@@ -323,18 +331,16 @@ function* downServers() {
       yield {
         state: "warn",
         title: name,
-        text: `down in ${services.length} services`,
-        more: why,
+        text: `down in ${services.length} services (${why})`,
         service: services[0].name,
       };
     else alone.set(services[0], [...(alone.get(services[0]) || []), `${name} (${why})`]);
   }
   for (const [service, names] of alone) {
-    const text = names.length > 3 ? `${names.slice(0, 3).join(", ")} and ${names.length - 3} more` : names.join(", ");
     yield {
       state: "warn",
       title: service.title,
-      text,
+      text: some(names),
       more: `${names.length} of ${service.servers.length} down`,
       service: service.name,
     };

@@ -2,18 +2,23 @@
 
 const KEYWORD = /^(virtual_server|real_server|sorry_server|vs|rs) +(?=\S)/;
 const IN_LOG = /\[([^\]\s]+)\]:(tcp|udp|sctp|none):(\d+)/g; // [10.0.0.5]:tcp:80
-const FILLERS = new Set(["", "none", "ipv4"]); // words that the names of services leave out
+const IN_FILE = /(?<=^|\s)(\d+(?:\.\d+){3}|[\da-f]*(?::[\da-f]*){2,7}) +(\d+)(?=\s|$)/g; // 10.0.0.5 80
+const FILLERS = new Set(["", "none", "ipv4", "of"]); // words that the names of services leave out
 
-/** Return a function that tells whether a service has all words of a text. */
-export function matcher(text) {
-  const words = text
+export function wordsOf(text) {
+  return text
     .trim()
     .toLowerCase()
     .replace(KEYWORD, "")
     .replace(IN_LOG, (_, address, protocol, port) => `${endpoint(address, port)} ${protocol}`)
+    .replace(IN_FILE, (_, address, port) => endpoint(address, port))
     .split(/[\s(),/]+/)
     .filter((word) => !FILLERS.has(word));
-  const tests = words.map((word) => {
+}
+
+/** Return a function that tells whether a service has all words of a text. */
+export function matcher(text) {
+  const tests = wordsOf(text).map((word) => {
     const place = parsePlace(word);
     return (service) => hasText(service, word) || (place !== null && hasMember(service, place));
   });
@@ -24,6 +29,7 @@ export const endpoint = (address, port) => (address.includes(":") ? `[${address}
 
 function hasText(service, word) {
   const texts = [service.name, service.title, service.protocol, ...(service.members || [])];
+  if (service.sorry_server) texts.push(wordsOf(service.sorry_server.server).join(" "));
   return (
     texts.some((text) => text.toLowerCase().includes(word)) ||
     service.servers.some(([address]) => address.includes(word))

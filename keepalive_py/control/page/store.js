@@ -21,9 +21,13 @@ export const store = {
   curves: new Map(),
 };
 
-// A server of /v1/overview is an array: address, state, weight, active connections, and why it is down.
+// A server of /v1/overview is an array: address, state, weight, active connections, why it is down, and
+// then what each failed check says.
 export const stateOfServer = ([, state]) => state;
 const connectionsOfServer = ([, , , active]) => active;
+
+/** A healthy server with weight 0 gets no clients, so the page counts it as out. */
+export const shownState = (state, weight) => (state === "up" && weight === 0 ? "weightless" : state);
 
 /** Store a response of /v1/overview. */
 export function update(overview) {
@@ -34,6 +38,7 @@ export function update(overview) {
   store.announcer = overview.announcer;
   store.vrrp = overview.vrrp?.instances || [];
   store.cluster = overview.cluster;
+  for (const row of overview.overview) for (const server of row.servers) server[1] = shownState(server[1], server[2]);
   store.services = overview.overview.map((row, place) => ({
     ...row,
     name: row.service,
@@ -64,7 +69,7 @@ export function append(curve, value) {
   return curve;
 }
 
-export const HELD = new Set(["drained", "disabled"]);
+export const HELD = new Set(["drained", "disabled", "weightless"]);
 /** The shape and colour of each state of a server. */
 export const MARKS = {
   up: "ok",
@@ -74,6 +79,7 @@ export const MARKS = {
   waiting: "warn",
   drained: "held",
   disabled: "held",
+  weightless: "held",
   standby: "off",
   closed: "bad",
   ejected: "bad",
@@ -117,7 +123,7 @@ function titleOf(row) {
   return row.service_name ? `${row.service_name} ${addressOf(row)}` : addressOf(row);
 }
 
-export const WORDS = { ok: "up", warn: "degraded", bad: "no quorum", off: "suspended", held: "drained" };
+export const WORDS = { ok: "up", warn: "degraded", bad: "no quorum", off: "suspended", held: "up" };
 
 /** Describe the state of a service. */
 export function describeState(service) {
@@ -126,7 +132,7 @@ export function describeState(service) {
   return (service.unserved ? "no server gets connections" : WORDS[service.state]) + sorry;
 }
 
-const SHORT = { kept: "kept although down" };
+const SHORT = { kept: "kept although down", weightless: "at weight 0" };
 
 /** Count the servers that are not simply up, by state: "1 down, 2 drained". */
 export function counts(servers) {

@@ -7,11 +7,13 @@ A row has about a tenth of the data that `/v1/services` has. To save space, each
 3. its weight in the pool; null if it is not in the pool
 4. its active connections; null if they are unknown
 5. why it is down
+6. only if it is down: each check that is down, with its reason and detail
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
 from keepalive_py.daemon.status.snapshot import (
     Json,
@@ -29,6 +31,9 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed, Passed, Unknown, Verdict
 from keepalive_py.plan.desired import Slot
 from keepalive_py.plan.selection import Selector
+from keepalive_py.printable import printable
+
+MAX_DETAIL: Final = 80  # characters
 
 
 def overview_rows(context: SnapshotContext, selector: Selector) -> Iterator[Json]:
@@ -66,7 +71,16 @@ def server_columns(
         weight,
         counters.get("active_connections"),
         why_down(server),
+        *([] if server.alive else [describe_checks(server)]),
     ]
+
+
+def describe_checks(server: ServerState) -> str:
+    texts = []
+    for checker in (checker for checker in server.checkers if not checker.up):
+        detail = printable(checker.last.detail, MAX_DETAIL) if checker.last else ""
+        texts.append(f"{checker.config.KIND} {why(checker.last)}" + (f": {detail}" if detail else ""))
+    return "; ".join(texts) or "a check cannot run"
 
 
 def why_down(server: ServerState) -> str:
