@@ -7,6 +7,7 @@ In a cluster, a request without `local` ends the overrides in etcd, and then lea
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
@@ -61,10 +62,30 @@ class EndRequests:
         """
         end = self._end_of(request, by)
         cluster = None if request.get("local") else self._membership
+        if end.created_at is not None and _are_local(self._find_all(end, self._store.overrides)):
+            cluster = None  # it names a single override, which no other node has
+        async with cluster.turn_for(end.servers) if cluster else contextlib.nullcontext():
+            ending, elsewhere, left_elsewhere = await self._end(end, cluster)
+        unconfirmed = await _wait_for_peers(cluster, elsewhere) if cluster else []
+        deleted = dict.fromkeys(chain(*ending.values()))
+        remaining, rest = self._describe_remaining(end, ending, elsewhere, left_elsewhere)
+        servers = self._targets.all_servers(end.service, end.servers)
+        reply = {
+            "deleted": [*(override.as_json() for override in deleted), *_rows(elsewhere)],
+            **remaining,
+            "elsewhere": _rows(left_elsewhere),
+            "persisted": await self._store.saver.flush(),
+            **await describe_effect(self._balancer, servers, cluster, unconfirmed),
+            "ended": end.id,
+        }
+        if rest:
+            raise self._targets.still_out(rest, reply, by)
+        return reply
+
+    async def _end(self, end: End, cluster: Membership | None) -> tuple[ByServer, ByNode, ByNode]:
+        """Return what has ended here, and the local overrides of other nodes that end and that stay."""
         known = self._store.overrides
         ending = self._find_all(end, known)
-        if cluster is not None and end.created_at is not None and _are_local(ending):
-            cluster = None  # it names a single override, which no other node has
         if cluster is not None:
             try:
                 shared = await cluster.read_overrides(end.servers)
@@ -81,25 +102,17 @@ class EndRequests:
         elsewhere, left_elsewhere = self._find_on_peers(end, known, deleted, cluster)
         self._refuse(end, ending, known, elsewhere, left_elsewhere)
         if cluster is not None:
-            await cluster.delete_overrides([override for override in deleted if override.cluster], by)
+            await cluster.delete_overrides([override for override in deleted if override.cluster], end.by)
         # Delete from the store whatever the deletion in the cluster has not removed, such as local overrides.
-        self._store.delete(deleted, by)
+        self._store.delete(deleted, end.by)
         if self._returns is not None:
             self._returns.begin(end, is_shared=cluster is not None)
-        unconfirmed = await self._tell_peers(cluster, end, elsewhere) if cluster else []
-        remaining, rest = self._describe_remaining(end, ending, elsewhere, left_elsewhere)
-        servers = self._targets.all_servers(end.service, end.servers)
-        reply = {
-            "deleted": [*(override.as_json() for override in deleted), *_rows(elsewhere)],
-            **remaining,
-            "elsewhere": _rows(left_elsewhere),
-            "persisted": await self._store.saver.flush(),
-            **await describe_effect(self._balancer, servers, cluster, unconfirmed),
-            "ended": end.id,
-        }
-        if rest:
-            raise self._targets.still_out(rest, reply, by)
-        return reply
+        if cluster is not None:
+            self._store.followed_ends.add(end.id)
+            if self._store.local:
+                self._store.saver.save_soon()
+            await cluster.put_end(end)
+        return ending, elsewhere, left_elsewhere
 
     def _end_of(self, request: Mapping[str, Any], by: str) -> End:
         now = clocks.now()
@@ -181,22 +194,6 @@ class EndRequests:
             error.status, error.code, text, "repeat it when etcd is back, or on each node with --local"
         )
 
-    async def _tell_peers(self, cluster: Membership, end: End, elsewhere: ByNode) -> list[str]:
-        """Return the nodes that still have an override which they should have ended."""
-        self._store.followed_ends.add(end.id)
-        if self._store.local:
-            self._store.saver.save_soon()
-        await cluster.put_end(end)
-        now = asyncio.get_running_loop().time
-        deadline = now() + CONFIRM_TIMEOUT
-        while True:
-            late = [
-                peer.name for peer in cluster.peers() if set(peer.local) & {*elsewhere.get(peer.name, ())}
-            ]
-            if not late or now() >= deadline:
-                return late
-            await asyncio.sleep(POLL_INTERVAL)
-
     def _describe_remaining(
         self, end: End, ending: ByServer, elsewhere: ByNode, left_elsewhere: ByNode
     ) -> tuple[Json, list[Override]]:
@@ -261,6 +258,17 @@ class EndFollower(Component):
                     _find_local(Targets.of(self._balancer, end), end, store.overrides, whole=True), end.by
                 )
             self._returns.begin(end, is_shared=True)
+
+
+async def _wait_for_peers(cluster: Membership, ending: ByNode) -> list[str]:
+    """Return the nodes that still have an override which they should have ended."""
+    now = asyncio.get_running_loop().time
+    deadline = now() + CONFIRM_TIMEOUT
+    while True:
+        late = [peer.name for peer in cluster.peers() if set(peer.local) & {*ending.get(peer.name, ())}]
+        if not late or now() >= deadline:
+            return late
+        await asyncio.sleep(POLL_INTERVAL)
 
 
 def _find(targets: Targets, end: End, server: str, known: Overrides) -> list[Override]:

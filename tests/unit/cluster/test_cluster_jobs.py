@@ -8,6 +8,7 @@ pytestmark = pytest.mark.slow
 A, B, C = SERVERS
 # A short history for each expected failure. When the daemon passes one, remove its entry from KNOWN.
 HISTORIES = {
+    ("effect", "its end has overtaken an order"): [Step(1, "lb3", "deploy", B, "ann", hang_up=0.02)],
     ("last server", "given on another node"): [
         Step(0.1, "lb1", "lose", server=A),
         Step(4, "lb2", "disable", server=B, person="ann"),
