@@ -4,7 +4,8 @@ They would stay announced, and nothing would ever withdraw them. So a start does
 done: it lowers the routes, removes the addresses, and gives the host back its own.
 
 Files with an error may only seem to lack the block, and all nodes may have the same files. So then the
-addresses stay as they are, and that is a problem until a reload brings complete files.
+addresses stay as they are, and that is a problem until a reload brings complete files. The same holds
+after an upgrade in place, which must take nothing from a running node.
 """
 
 from __future__ import annotations
@@ -20,19 +21,18 @@ from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
-from keepalive_py.system import log
+from keepalive_py.system import log, upgrade
 from keepalive_py.system.conditions import Condition
 
 __all__ = ["FormerAddresses"]
 
 LOWERED_TIME: Final = BgpAnnouncer().drain_quiet  # s in which the switches turn to other nodes
 WHAT: Final = "the files have no such block, but its VIPs may still be announced"
-INCOMPLETE: Final = Problem(
+STILL_THERE: Final = Problem(
     "announcer_off",
     WHAT,
     "bgp_announcer",
-    "a part of the files is not in effect",
-    "correct what `keepalive-py -t` reports, and reload",
+    remedy="restore the block; or correct what `keepalive-py -t` reports, and reload, which removes the VIPs",
 )
 FAILURE: Final = Problem(
     "announcer_off", WHAT, "bgp_announcer", remedy="fix the cause; the removal is repeated"
@@ -60,15 +60,13 @@ class FormerAddresses:
             left = LeftAddresses(directory, self._open_kernel)
             with log.guard("the search for former VIPs"):
                 self._left = left if await asyncio.to_thread(left.exist) else None
+        if self._left is not None and (upgrade.IS_SUCCESSOR or not self._is_complete()):
+            log.condition(STILL_THERE.kind, str(STILL_THERE))
 
     async def remove(self, config: Config) -> None:
         """Remove what `find` has found, if the files are complete. `config` has no `bgp_announcer`."""
-        if self._left is None:
-            return
-        if self._is_complete():
+        if self._left is not None and self._is_complete():
             await self._condition.keep(partial(self._remove, config), FAILURE)
-        else:
-            log.condition(INCOMPLETE.kind, str(INCOMPLETE))
 
     async def _remove(self, config: Config) -> None:
         if self._left is None:
@@ -81,6 +79,7 @@ class FormerAddresses:
             log.info(f"VIP {address} is removed, because bgp_announcer is gone", address=str(address))
         if outcome.refused:
             raise KeepaliveError("; ".join(outcome.refused))
+        await asyncio.to_thread(self._left.forget)
         self._left = None
 
     async def forget(self) -> None:
@@ -88,5 +87,5 @@ class FormerAddresses:
         await self._condition.end()
 
     def problems(self) -> Iterator[Problem]:
-        if self._left is not None and not self._is_complete():
-            yield INCOMPLETE
+        if self._left is not None and not self._condition.problems:
+            yield STILL_THERE

@@ -29,6 +29,7 @@ from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.system import log, stored_files, subprocesses
+from keepalive_py.system.state_directory import StateDirectory
 
 __all__ = ["LeftAddresses", "start_withdrawal"]
 
@@ -94,8 +95,9 @@ class LeftAddresses:
 
     def exist(self) -> bool:
         """Return whether this network namespace has any of them, or the local routes."""
-        with self._placement(self.routes()) as placement:
-            local = placement.kernel.links().get(LOCAL_INTERFACE)
+        routes = self.routes()
+        with self._placement(routes) as placement:
+            local = placement.kernel.links().get(LOCAL_INTERFACE) if routes.interface else None
             return bool(placement.found()) or (local is not None and local.up)
 
     def give_way(self) -> Outcome:
@@ -127,6 +129,10 @@ class LeftAddresses:
                 placement.give_back(still_served)
                 placement.adoptable = placement.ownership.adopted
             return placement.place({}), placement.kernel.set_down(LOCAL_INTERFACE)
+
+    def forget(self) -> None:
+        """Delete the last status: what is on its interfaces later is another daemon's."""
+        StateDirectory(self._directory).remove(STATUS_FILE.name)
 
     @contextlib.contextmanager
     def _placement(self, routes: LeftRoutes) -> Iterator[AddressPlacement[str]]:

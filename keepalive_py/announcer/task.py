@@ -90,6 +90,7 @@ class AnnouncerTask:
         self.block = block
         self.status: dict[str, Any] = {}
         self.awaits_restart = False  # set by `release`, if the addresses stay only for the next daemon
+        self._has_removed_all = False
         self.reporter = reporter
         self.drains = node.drains
         self._node = node
@@ -160,6 +161,7 @@ class AnnouncerTask:
             with self.reporter.report_errors("remove the addresses", "they stay"):
                 await self.addresses.remove_all(still_served)
                 self.vips.policies = {}
+                self._has_removed_all = True
         await self._write_status(running=False)
         self.reporter.condition.forget()
         self._listener.close()
@@ -172,6 +174,8 @@ class AnnouncerTask:
 
     @property
     def left_routes(self) -> LeftRoutes:
+        if self._has_removed_all:  # what is on these interfaces later is another daemon's
+            return LeftRoutes()
         block = self.block
         lowers = self.routing.settings.lowers_preference and block.on_stop is not OnStop.WITHDRAW
         return LeftRoutes(

@@ -1,12 +1,15 @@
 """When a node lowers a route and does not withdraw it, and what a start does without the announcer."""
 
 from ipaddress import ip_address
+from types import SimpleNamespace
 
 import pytest
 from lab.writing_requests import ANNOUNCER, VIP, A, B, service
 
 from keepalive_py.diagnosis import component
 from keepalive_py.diagnosis.blockers import HostFaults
+from keepalive_py.kernel.address_ownership import Ownership
+from keepalive_py.kernel.address_placement import AddressPlacement
 from keepalive_py.net import Family
 from keepalive_py.node.component import Node
 from keepalive_py.plan.fwmarks import NO_MARKS
@@ -175,6 +178,27 @@ async def test_incomplete_files_leave_the_addresses_until_a_reload(mock_daemon, 
     assert (await interface(lb), "announcer_off" in await kinds(lb)) == ("kavip", True)
     await lb.reload(service())
     assert (await interface(lb), "announcer_off" in await kinds(lb)) == ("", False)
+
+
+async def test_an_upgrade_in_place_only_reports_them(mock_daemon, monkeypatch):
+    lb = await mock_daemon(ANNOUNCER + service())
+    assert await interface(lb) == "kavip"
+    for module in ("component", "former"):
+        monkeypatch.setattr(f"keepalive_py.announcer.{module}.upgrade", SimpleNamespace(IS_SUCCESSOR=True))
+    await restart_with(lb, service())
+    assert (await interface(lb), "announcer_off" in await kinds(lb)) == ("kavip", True)
+
+
+@pytest.mark.parametrize("by_reload", [False, True])
+async def test_a_later_start_leaves_the_interfaces_to_another_announcer(mock_daemon, by_reload):
+    lb = await mock_daemon(ANNOUNCER + service())
+    assert await interface(lb) == "kavip"
+    await (lb.reload(service()) if by_reload else restart_with(lb, service()))
+    AddressPlacement(lb.network, Ownership(""), {0: "kavip"}).place({ip_address(VIP): 0})
+
+    await restart_with(lb, service())
+
+    assert await interface(lb) == "kavip"
 
 
 async def test_the_addresses_of_another_daemon_stay(mock_daemon):

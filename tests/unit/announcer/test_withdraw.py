@@ -1,5 +1,6 @@
 """What becomes of the routes when the daemon is gone: the command, with a systemd that follows a script."""
 
+import os
 from dataclasses import asdict
 from ipaddress import ip_address
 from pathlib import Path
@@ -121,6 +122,21 @@ ENDS = {
 def test_the_routes_give_way_unless_a_daemon_is_ready_in_time(node, end):
     status, node.script, expected = ENDS[end]
     assert node.run(status, "--unless-restarted=a.service") == expected
+
+
+def test_a_daemon_under_another_unit_keeps_the_routes(node, monkeypatch):
+    """It has claimed the table before the command began, and writes its status later."""
+
+    def sleep(seconds):
+        node.now += seconds
+        stored_files.save(
+            node.directory, STATUS_FILE, {**CRASH, "on_end": {**CRASH["on_end"], "pid": os.getpid()}}
+        )
+
+    monkeypatch.setattr(next_daemon.time, "sleep", sleep)
+    node.script = [(0, "forgotten")]
+    node.managers = [(0, Manager(OURS, os.getpid()))]
+    assert node.run(STOP, "--unless-restarted=a.service") == ("kavip", 10)
 
 
 def test_a_start_that_has_only_claimed_the_table_keeps_no_route(node):

@@ -1,5 +1,7 @@
 """A node that cannot write a good version reports that, holds no other node up, and takes it later."""
 
+import re
+
 import pytest
 
 from keepalive_py.control.reloads import TrialResult
@@ -64,7 +66,7 @@ async def test_an_undo_completes_when_the_disk_works_again(cluster, fault, words
     await cluster.advance(30)
 
     assert result.status == 1
-    assert "lb2" in result.stdout + result.stderr
+    assert re.search("(?s)lb2.*it tries again by itself", result.stdout + result.stderr)
     assert await cluster.reached(VIP) == {"lb1": [OLD], "lb2": [NEW], "lb3": [OLD]}
     assert "version_failed" in await kinds(cluster["lb2"])
 

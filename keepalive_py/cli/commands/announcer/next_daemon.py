@@ -46,6 +46,10 @@ def reason_to_stay(unit: str, read_routes: Callable[[], LeftRoutes]) -> str:
     # A start of the unit that is not ready may have claimed the table already.
     pids = {*pids, look().pid} - {0}
     others = [each for each in managers if each.pid not in pids]
+    present = read_routes()
+    is_new = not present.has_stopped and present.pid not in {0, routes.pid, *pids}
+    if is_new and os.path.exists(f"/proc/{present.pid}"):  # as under a unit with another name
+        return "a daemon has started"
     return f"{others[0]} balances the traffic of this node" if others else ""
 
 
