@@ -51,7 +51,7 @@ def without_disk():
     """Run the jobs of the disk as the loop's threads do, and leave out what needs a real configuration."""
 
     def start(_path, work, **_):
-        return SimpleNamespace(wait_async=lambda: asyncio.to_thread(work))
+        return SimpleNamespace(wait_async=lambda: asyncio.to_thread(work), is_done=True)
 
     with (
         mock.patch.multiple(
@@ -111,8 +111,12 @@ class ModelDaemon(Component):
         """The one that is being served; None at the start."""
         return next((reload.request for reload in self.life_cycle._queue), None)
 
-    def _load(self, _options, capture=None, known=None):
+    def _load(self, _options, capture=None, known=None, candidate=None):
         paths = self._host.paths
+        if candidate is not None:
+            files = {path: candidate.read(path) for path in paths if candidate.replaces(path)}
+            texts = {path: files.get(path, self._world.files[path]) for path in paths}
+            capture = ConfigSnapshot(paths[0], texts=texts)
         is_reload = capture is None and hasattr(self, "requests")
         capture = capture or ConfigSnapshot(paths[0], texts={path: self._world.files[path] for path in paths})
         if is_reload:
