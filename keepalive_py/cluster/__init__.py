@@ -14,6 +14,8 @@ Each node watches the keys of its cluster, and keeps the last known state while 
 | `registrations`, `registrant` | real servers that register themselves |
 | `registered_pools` | turns these servers into pools for the configuration |
 | `publisher`, `versions` | publish and store versions of the shared configuration file |
+| `checkouts`, `objections` | the files of a directory, and why new files must not be published |
+| `comparisons`, `running_edits` | what the objections compare |
 | `rollout`, `trials`, `switch`, `local_version` | apply these versions on this node |
 | `decisions/` | the rules, as pure functions |
 """

@@ -68,6 +68,14 @@ class SharedFiles:
         """Return the name that a file or pattern has in a version."""
         return path.removeprefix(self._layout().directory.rstrip("/") + "/")
 
+    def path_of(self, name: str) -> str:
+        return join(self._layout().directory, name)
+
+    @property
+    def checkout_patterns(self) -> list[str]:
+        """The lines that select files of a checkout, which stands for the directory of the main file."""
+        return [name for name in map(self.name_of, self.lines) if _is_inside(name)]
+
     # ------------------------------------------------------------ the disk
 
     async def read(self) -> Texts:
@@ -118,6 +126,23 @@ class SharedFiles:
         files = {self.name_of(path): text for path, text in texts.items()}
         return Bundle(tuple(map(self.name_of, self.lines)), files).encode()
 
+    async def with_checkout(self, files: Mapping[str, bytes], wanted: SharedTexts | None) -> Texts:
+        """Return the files of a checkout, and the shared files elsewhere as they are in the `wanted` version.
+
+        Raises Unfit.
+        """
+        patterns = self.checkout_patterns
+        for name in files:
+            if not _is_inside(name) or not any(path_matches(pattern, name) for pattern in patterns):
+                raise Unfit(name, "no `config_file` of this node matches this file of the checkout")
+        texts = {self.path_of(name): text for name, text in files.items()}
+        private = await disk.run_reader(lambda: self._private_paths(texts))
+        present = await self.read() if len(patterns) < len(self.lines) else {}
+        for path, text in (wanted.applied_to(present) if wanted else present).items():
+            if not _is_inside(self.name_of(path)):
+                texts[path] = text
+        return {path: text for path, text in texts.items() if path not in private}
+
     async def unpack(self, content: bytes) -> SharedTexts:
         """Raises Unfit."""
         if not is_bundle(content):
@@ -155,6 +180,10 @@ class SharedFiles:
             return is_matched and path not in private
 
         return SharedTexts(texts, covers)
+
+
+def _is_inside(name: str) -> bool:
+    return not name.startswith("/") and ".." not in name.split("/")
 
 
 def _spellings(patterns: Iterable[str]) -> set[str]:

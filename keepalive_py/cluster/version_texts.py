@@ -14,7 +14,7 @@ from keepalive_py.control.http.errors import ApiError, bad_request
 from keepalive_py.system.stored import Unreadable
 from keepalive_py.text import decode_text
 
-__all__ = ["diff", "shown"]
+__all__ = ["diff", "diff_of_texts", "shown"]
 
 
 def shown(content: bytes) -> dict[str, Any]:
@@ -34,8 +34,10 @@ async def diff(files: SharedFiles, content: bytes, title: str) -> str:
     """Return a unified diff from a version to the shared files of this node. Raises ApiError, OSError."""
     if not files:
         raise bad_request("no-file", "the cluster block names no `config_file`")
-    version = (await files.unpack(content)).texts
-    present = await files.read()
+    return await diff_of_texts(files, (await files.unpack(content)).texts, await files.read(), title)
+
+
+async def diff_of_texts(files: SharedFiles, version: Texts, present: Texts, title: str) -> str:
     paths = sorted(path for path in {*version, *present} if version.get(path) != present.get(path))
     names = {path: title if files.is_single else f"{title}: {files.name_of(path)}" for path in paths}
     return await asyncio.to_thread("".join, _diff_lines(version, present, names))

@@ -191,7 +191,7 @@ class History:
         self.undos += 1
         self.completed.clear()
         try:
-            version = await host.membership.undo("", "root")
+            version = await host.membership.undo("", "root", is_confirmed=True)
         finally:
             self.undos += 1
             self.completed.clear()

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from keepalive_py import shapes
 from keepalive_py.control.http.caller import Role, Scope
-from keepalive_py.control.http.errors import not_found
+from keepalive_py.control.http.errors import ApiError, not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.resources.config import ACCEPT, HOLD, MAX_DIGITS
@@ -44,6 +45,36 @@ REMOVE_FILES: Final = Field(
     type="boolean",
     default=False,
     doc="Publish the version even if it removes shared files from the nodes.",
+)
+CHECKOUT: Final = Field(
+    name="checkout",
+    default="",
+    doc="The random name of a file beside the control socket, into which `keepalive-ctl` has put the files "
+    "of a directory. Only root and the daemon's user can use it, and only on that socket.",
+)
+JUDGE: Final = Field(
+    name="judge", type="boolean", default=False, doc="Also return `diff`, and why it would be refused."
+)
+BASE: Final = Field(
+    name="base",
+    type="integer",
+    least=1,
+    most=10**MAX_DIGITS,
+    doc="Compare with this version, not with the one that all nodes should run.",
+)
+AGREED: Final = Field(
+    name="confirm",
+    type="boolean",
+    default=False,
+    doc="Take back a complete version even if another caller has published it, or if this node has an "
+    "unpublished edit.",
+)
+UNDONE: Final = Field(
+    name="version",
+    type="integer",
+    least=1,
+    most=10**MAX_DIGITS,
+    doc="As `confirm`, but only if this version is still the newest.",
 )
 NODE: Final = Field(name="node", required=True, doc="Name of the node.", example="lvs3")
 
@@ -85,14 +116,31 @@ async def preview(call: Call) -> Response:
 
 
 async def preview_rollout(call: Call) -> Response:
-    return await call.host.cluster_versions().preview_rollout(call.query["version"])
+    return await call.host.cluster_versions().preview_rollout(call.query["version"], call.query["base"])
+
+
+def require_local_operator(call: Call) -> None:
+    """Whoever sends a configuration can run scripts as root."""
+    if call.caller.is_token:
+        hint = "run `keepalive-ctl` on a node, as root or as the daemon's user"
+        raise ApiError(403, "forbidden", "a token cannot send the files of a checkout", hint)
+
+
+async def preview_checkout(call: Call) -> Response:
+    require_local_operator(call)
+    return await call.host.cluster_versions().preview_checkout({**call.body, "reason": "", "at_once": False})
 
 
 async def undo(call: Call) -> Response:
-    return dict(await call.host.cluster_versions().undo(call.body["reason"], author(call)))
+    body, cluster = call.body, call.host.cluster_versions()
+    return dict(
+        await cluster.undo(body["reason"], author(call), is_confirmed=body["confirm"], number=body["version"])
+    )
 
 
 async def publish(call: Call) -> Response:
+    if call.body["checkout"]:
+        require_local_operator(call)
     return dict(await call.host.cluster_versions().publish(call.body, author(call)))
 
 
@@ -171,11 +219,12 @@ CLUSTER: Final = (
     Resource(
         method="POST",
         path="/v1/cluster/versions",
-        summary="Publish the configuration file of this node for all nodes.",
-        answer="The new version, which the nodes take one after the other.",
+        summary="Publish the shared files of this node, or a checkout, for all nodes.",
+        answer="The new version, which the nodes take one after the other; with `is_repeated`, the one that "
+        "has this checkout already. If an error has `hold`, that value overrides it for these files.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(VERSION, REASON, AT_ONCE, FORCE, ACCEPT, HOLD, REMOVE_FILES, BEHALF),
+        body=(VERSION, CHECKOUT, REASON, AT_ONCE, FORCE, ACCEPT, HOLD, REMOVE_FILES, BEHALF),
         handler=publish,
         errors=(404, 409, 413, 503),
     ),
@@ -198,10 +247,21 @@ CLUSTER: Final = (
         "`removed_files` are the shared files that would go.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        query=(PREVIEWED,),
+        query=(PREVIEWED, BASE),
         handler=preview_rollout,
         errors=(404, 503),
         fresh=True,
+    ),
+    Resource(
+        method="POST",
+        path="/v1/cluster/preview",
+        summary="Return the changes that publishing a checkout would make in the cluster.",
+        answer="As GET /v1/cluster/preview. With `judge` also a `diff` without secrets, and `refusal`.",
+        role=Role.OPERATOR,
+        scope=Scope.NODE,
+        body=(replace(CHECKOUT, required=True, default=None), JUDGE),
+        handler=preview_checkout,
+        errors=(404, 409, 503),
     ),
     Resource(
         method="POST",
@@ -210,7 +270,7 @@ CLUSTER: Final = (
         answer="The new version, which all nodes take at once and without a trial.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(REASON, BEHALF),
+        body=(REASON, AGREED, UNDONE, BEHALF),
         handler=undo,
         errors=(404, 409, 503),
     ),

@@ -75,8 +75,7 @@ async def test_an_undo_completes_when_the_disk_works_again(cluster, fault, words
 
     assert await cluster.reached(VIP) == dict.fromkeys(NODES, [OLD])
     assert not await kinds(cluster["lb2"]) & {"version_failed", "version_differs", "state_not_saved"}
-    write_teams(cluster["lb2"].config_file.parent, NEW)
-    await put(cluster["lb2"])
+    await put(cluster["lb2"], "--version", "2")
     assert await cluster.reached(VIP) == dict.fromkeys(NODES, [NEW])
 
 

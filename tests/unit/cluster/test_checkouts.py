@@ -1,0 +1,490 @@
+"""`cluster config put DIRECTORY`, what no `put` may overwrite, and what an undo keeps from returning."""
+
+import asyncio
+import json
+import re
+import shutil
+from unittest import mock
+
+import pytest
+from lab.repositories import (
+    ADDRESSES,
+    BROKEN_PORT,
+    SIDE,
+    Repository,
+    team_text,
+    write_installation,
+    write_teams,
+)
+from operating import ctl, membership, until, view
+
+from keepalive_py.cli.commands.daemon import checkout as reading
+from keepalive_py.cli.commands.daemon import cluster_config
+from keepalive_py.cluster.publisher import TAKES_CHECKOUTS
+from keepalive_py.cluster.rollout import Rollout
+from keepalive_py.control.http.caller import Caller, Role
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.http.resource import Call
+from keepalive_py.control.reloads import TrialResult
+from keepalive_py.control.resources import cluster as resources
+from keepalive_py.daemon.trial.trial import NodeTrial
+from keepalive_py.errors import KeepaliveError
+
+pytestmark = pytest.mark.slow
+
+PATTERNS = ["keepalived.conf", "teams/*.conf"]
+WRONG_SERVER = team_text("blog", servers=(1, 2, 3))
+HARMFUL = team_text("blog", check_port=BROKEN_PORT)
+
+
+@pytest.fixture
+def repository(tmp_path):
+    return Repository.create(tmp_path / "repository")
+
+
+@pytest.fixture
+def form(mock_cluster, tmp_path):
+    async def form(side=SIDE):
+        nodes = list(await mock_cluster(write_installation(tmp_path / "etc", side), "lb1", "lb2"))
+        await until(nodes[0], lambda: all(len(view(node)["nodes"]) == 2 for node in nodes))
+        return nodes
+
+    return form
+
+
+@pytest.fixture
+async def cluster(form, repository):
+    """Two nodes whose version 1 is the first commit."""
+    nodes = await form()
+    await put(nodes[0], repository)
+    return nodes
+
+
+async def config(node, *words, status=0):
+    result = await ctl(node, "cluster", "config", *map(str, words), status=status)
+    return result.stdout + result.stderr
+
+
+async def put(node, *words, status=0):
+    return await config(node, "put", *words, status=status)
+
+
+async def refused(node, *words):
+    before = view(node)["newest_version"]["number"]
+    output = await put(node, *words, status=1)
+    assert view(node)["newest_version"]["number"] == before, output
+    return output
+
+
+def word_in(output):
+    return re.search(r"`--confirm (\S+)`", output)[1]
+
+
+def edit(node, **texts):
+    write_teams(node.config_file.parent, **texts)
+
+
+async def run_edit(cluster, node, **texts):
+    edit(node, **texts)
+    await ctl(node, "reload", "--preview", status=1)
+    await ctl(node, "reload", "--confirm")
+    await node.advance(3)
+    assert view(cluster[0])["nodes"][node.name]["version_differs"]
+
+
+async def weights(nodes, team):
+    """Return the weights of a team's servers, which must be the same on all nodes."""
+    first, *others = [(await node.table()).get(f"TCP {ADDRESSES[team]}:80", {}) for node in nodes]
+    assert others == [first] * len(others)
+    return list(first.values())
+
+
+def fail_checks_of_the_broken_port(nodes):
+    """The kit's servers answer on any port, so the trial's verdict is given here."""
+
+    async def watch(_trial, _seconds, accepted=()):
+        await asyncio.sleep(1)
+        texts = (text for node in nodes for text in node.runtime.running.loaded.capture.texts.values())
+        effect = ("quorum_lost", "blog")
+        if any(b"connect_port %d" % BROKEN_PORT in text for text in texts) and effect not in accepted:
+            return TrialResult("the blog has no server", effects=(effect,), tests=(effect,))
+        return TrialResult()
+
+    return mock.patch.object(NodeTrial, "watch", watch)
+
+
+# ---------------------------------------------------------------- publishing
+
+
+async def test_a_checkout_is_previewed_published_and_named_in_the_history(cluster, repository):
+    first, second = cluster
+    assert await config(second, "diff", repository) == ""
+    commit = repository.commit(shop=team_text("shop", 5), wiki=team_text("wiki"))
+    shown = await config(second, "diff", repository, status=1)
+    assert "+        weight 5" in shown
+    assert "wiki.conf is new" in shown
+
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial) as watch:
+        await put(second, repository, "--no-wait")
+        await until(second, lambda: watch.called)
+        assert not (first.config_file.parent / "teams/wiki.conf").exists()  # it is not its turn yet
+        assert "version 2 has these files already" in await put(first, repository)
+    assert (await weights(cluster, "shop"), await weights(cluster, "wiki")) == ([5, 5], [1, 1])
+    assert f"commit {commit[:10]}" in (await config(first, "history")).splitlines()[0]
+    assert json.loads(await put(first, repository, "--json"))["number"] == 2
+
+    repository.commit(wiki=None)
+    assert "would remove teams/wiki.conf" in await refused(first, repository)
+    await put(first, repository, "--yes")
+    assert await weights(cluster, "wiki") == []
+
+
+async def slow_trial(*_):
+    return await asyncio.sleep(5, TrialResult())
+
+
+async def test_an_invalid_checkout_leaves_no_trace_on_the_node(cluster, repository):
+    repository.commit(shop=team_text("shop").replace("weight", "wieght"))
+    assert "`wieght` is not a keyword" in await refused(cluster[0], repository)
+    assert "would be refused" in await config(cluster[0], "diff", repository, status=1)
+    assert cluster[0].runtime.life_cycle.state.value == "accepted"
+    await config(cluster[0], "diff")
+
+
+async def test_shared_files_elsewhere_stay_and_the_side_file_is_never_taken(form, repository, tmp_path):
+    (other := tmp_path / "other.conf").write_text("# published\n")
+    lines = f"config_file /etc/keepalived/*.conf\n    config_file {other}"
+    first, second = await form(SIDE.replace("config_file /etc/keepalived/keepalived.conf", lines))
+    await put(first)
+    other.write_text("# an edit\n")
+    (repository.path / "keepalive_py.conf").write_text("# for the tests\n")
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+    assert await config(first, "get", "--file", other) == "# published\n"
+    assert "cluster {" in second.config_file.with_name("keepalive_py.conf").read_text()
+
+
+async def test_a_directory_without_git_can_be_published_again_and_again(form, repository):
+    nodes = await form()
+    shutil.rmtree(repository.path / ".git")
+    for weight in (2, 3):
+        write_teams(repository.path, shop=team_text("shop", weight))
+        await put(nodes[0], repository)
+    assert await weights(nodes, "shop") == [3, 3]
+
+
+async def test_a_node_of_the_last_release_refuses_a_checkout_but_not_the_files(form, repository):
+    describe = Rollout.describe
+
+    async def as_released(rollout):
+        return {**await describe(rollout), TAKES_CHECKOUTS: rollout._node != "lb2"}
+
+    with mock.patch.object(Rollout, "describe", as_released):
+        first, _ = await form()
+        await put(first)
+        assert "the release of lb2" in await refused(first, repository)
+
+
+@pytest.mark.parametrize("handler", [resources.publish, resources.preview_checkout])
+async def test_no_token_can_send_a_checkout(handler):
+    host = mock.Mock()
+    with pytest.raises(ApiError, match="a token cannot"):
+        await handler(Call(host, Caller("root", Role.OPERATOR, is_token=True), body={"checkout": "0" * 32}))
+    assert host.mock_calls == []
+
+
+@pytest.mark.parametrize("name", ["../x.conf", "/etc/x.conf", "teams/../../x.conf", "other.txt"])
+async def test_the_daemon_takes_only_the_files_that_it_shares(cluster, repository, name):
+    read = reading.read_checkout(str(repository), PATTERNS)
+    read.files[name] = b""
+    with mock.patch.object(reading, "read_checkout", return_value=read):
+        assert "no `config_file` of this node matches" in await refused(cluster[0], repository)
+
+
+@pytest.mark.parametrize(
+    ("link", "target"),
+    [
+        ("teams/x.conf", "../../secret"),
+        ("teams/x.conf", "../.git/config"),
+        ("teams", ".."),
+        ("teams/x.conf", "/no"),
+    ],
+)
+def test_a_link_must_not_leave_the_directory(repository, link, target):
+    repository.path.with_name("secret").write_text("x")
+    shutil.rmtree(repository.path / link, ignore_errors=True)
+    (repository.path / link).symlink_to(target)
+    with pytest.raises(KeepaliveError, match="leads out of the checkout"):
+        reading.read_checkout(str(repository), PATTERNS)
+
+
+def test_only_changes_that_reach_the_version_count_as_uncommitted(repository):
+    def uncommitted(directory=repository.path, patterns=PATTERNS):
+        return sorted(reading.read_checkout(str(directory), patterns).uncommitted)
+
+    (repository.path / "wiki.txt").write_text("# one\n")
+    (repository.path / "teams/wiki.conf").symlink_to("../wiki.txt")
+    repository.commit()
+    (repository.path / "README").write_text("x")
+    assert uncommitted() == []
+    (repository.path / "wiki.txt").write_text("# two\n")
+    write_teams(repository.path, blog=None, new="#\n")
+    assert uncommitted() == ["teams/blog.conf", "teams/new.conf", "wiki.txt"]
+    (repository.path / "teams/wiki.conf").unlink()
+    assert uncommitted(repository.path / "teams", ["*.conf"]) == ["blog.conf", "new.conf", "wiki.conf"]
+
+
+def test_a_wrong_directory_is_no_empty_version(tmp_path):
+    for patterns, message in ((PATTERNS, "lacks keepalived.conf"), (PATTERNS[1:], "has no file")):
+        with pytest.raises(KeepaliveError, match=message):
+            reading.read_checkout(str(tmp_path), patterns)
+
+
+# ---------------------------------------------------------------- commits
+
+
+async def test_a_checkout_must_descend_from_the_commit_of_the_cluster(cluster, repository):
+    node = cluster[1]
+    older = repository.clone("older")
+    repository.commit(shop=team_text("shop", 5))
+    await put(cluster[0], repository)
+    repository.commit(blog=team_text("blog", 2))
+    plain = repository.clone("plain")
+    shutil.rmtree(plain.path / ".git")
+    dirty = repository.clone("dirty")
+    write_teams(dirty.path, blog=team_text("blog", 3))
+    causes = {
+        repository.clone("shallow", "--depth=1"): "shallow clone",
+        plain: "in no git repository",
+        dirty: "uncommitted changes in teams/blog.conf",
+        older: "does not descend",
+    }
+    for directory, cause in causes.items():
+        output = await refused(node, directory)
+        assert cause in output
+        assert "weight" in output  # the difference
+    assert "neither --version nor --force" in await refused(node, older, "--force")
+
+    # The word is good for these files against this version, and for nothing else.
+    await refused(node, dirty, "--confirm", word_in(output))
+    await put(node, older, "--confirm", word_in(output))
+    await put(node, repository)
+    await refused(node, older, "--confirm", word_in(output))
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+async def test_two_pipelines_at_once_end_with_the_newer_commit(cluster, repository, order):
+    repository.commit(shop=team_text("shop", 5))
+    clones = [repository.clone("older"), repository]
+    repository.commit(shop=team_text("shop", 6), blog=team_text("blog", 6))
+    jobs = {n: cluster[n].start_ctl("cluster", "config", "put", str(clones[n])) for n in order}
+    await until(cluster[0], lambda: all(job.done() for job in jobs.values()))
+    assert [jobs[n].result().status for n in (0, 1)] == [1, 0]
+    assert await weights(cluster, "shop") == await weights(cluster, "blog") == [6, 6]
+
+
+# ---------------------------------------------------------------- changes on nodes
+
+
+@pytest.mark.parametrize("way", ["copied", "retyped", "changed further"])
+async def test_a_checkout_needs_what_a_node_has_published(cluster, repository, way):
+    first, second = cluster
+    fix = team_text("blog", servers=(1,))
+    edit(second, blog=fix)
+    await put(second)
+    repository.commit(shop=team_text("shop", 5))
+    output = await refused(first, repository)
+    assert re.search(r"in version 2 \(on lb2.*\n +- .*real_server 10.0.0.2", output)
+    repository.commit(blog=f"# fixed\n{fix.replace('    ', ' ')}" if way == "retyped" else fix)
+    if way == "changed further":
+        repository.commit(blog=team_text("blog"))
+    await put(first, repository)
+    assert await weights(cluster, "shop") == [5, 5]
+
+
+async def test_a_line_of_another_node_counts_as_a_change_too(cluster, repository):
+    edit(cluster[1], blog=team_text("blog").replace("    lb_algo", "@lb9 persistence_timeout 9\n    lb_algo"))
+    await put(cluster[1])
+    repository.commit(shop=team_text("shop", 5))
+    assert "lines of teams/blog.conf" in await refused(cluster[0], repository)
+
+
+@pytest.mark.parametrize("words", [("undo",), ("put", "--version", "1")], ids=" ".join)
+async def test_going_back_is_never_refused_and_is_no_change_of_a_node(cluster, repository, words):
+    first, second = cluster
+    edit(first, blog=team_text("blog", 3))
+    await put(first)
+    await run_edit(cluster, second, shop=team_text("shop", 4))
+    await config(first, *words)
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+
+
+@pytest.mark.parametrize("publisher", [0, 1])
+async def test_no_put_replaces_an_edit_that_runs(cluster, repository, publisher):
+    first, second = cluster
+    await run_edit(cluster, second, blog=team_text("blog", servers=(1,)))
+    assert "version_edit" not in (await ctl(first, "cluster", "status", "--json")).stdout
+    assert "lb2 runs an edit" in await refused(cluster[publisher], repository)  # also as a repetition
+    edit(first, shop=team_text("shop", 5))
+    assert re.search(r"lb2 runs an edit.*\n +- .*real_server 10.0.0.2", await refused(first))
+    edit(first, shop=team_text("shop"))
+
+    repository.commit(blog=team_text("blog", 7, servers=(1,)))
+    await put(cluster[publisher], repository)
+    assert await weights(cluster, "blog") == [7]
+    assert list(membership(second).problems()) == []
+
+
+async def test_an_edit_that_runs_is_dropped_by_its_word(cluster, repository):
+    first, second = cluster
+    await run_edit(cluster, second, wiki=team_text("wiki"))
+    word = word_in(await refused(first, repository))
+    await run_edit(cluster, second, wiki=team_text("wiki"), blog=None)
+    word = word_in(await refused(first, repository, "--confirm", word))
+    assert "the edit that ran here is saved in" in await put(first, repository, "--confirm", word)
+    assert (await weights(cluster, "wiki"), await weights(cluster, "blog")) == ([], [1, 1])
+
+
+async def test_a_put_is_refused_once_after_a_rollout_between_two_edits(cluster, repository):
+    first, second = cluster
+    edit(second, blog=WRONG_SERVER)
+    repository.commit(shop=team_text("shop", 5))
+    await put(second, repository)
+    edit(second, blog=team_text("blog", servers=(2,)))
+    assert "has replaced an edit" in await refused(second)
+    edit(second, blog=team_text("blog", servers=(2, 3)))
+    await put(second)
+    assert list((await first.table())["TCP 192.0.2.11:80"]) == ["10.0.0.2:80", "10.0.0.3:80"]
+
+
+# ---------------------------------------------------------------- undo
+
+
+@pytest.mark.parametrize("doubt", ["it is not yours", "the edit of"])
+async def test_an_undo_asks_if_it_may_not_be_what_its_caller_means(cluster, repository, monkeypatch, doubt):
+    first, second = cluster
+    repository.commit(wiki=team_text("wiki"))
+    monkeypatch.setenv("SUDO_USER", "bob")
+    await put(second, repository)
+    if doubt == "the edit of":
+        edit(first, shop="virtual_server {\n")
+    else:
+        monkeypatch.setenv("SUDO_USER", "ann")
+    output = await config(first, "undo", status=1)
+    assert all(text in output for text in (doubt, "for bob", "- virtual_server 192.0.2.12", "--yes"))
+
+    monkeypatch.setattr(cluster_config, "has_terminal", lambda: True)
+    for is_agreed, left in ((False, [1, 1]), (True, [])):
+        monkeypatch.setattr(cluster_config, "agrees", lambda _, answer=is_agreed: answer)
+        assert "- virtual_server 192.0.2.12" in await config(first, "undo", status=int(not is_agreed))
+        assert await weights(cluster, "wiki") == left
+
+
+async def test_consent_to_an_undo_covers_only_the_version_that_was_shown(cluster, repository):
+    for weight in (2, 3):
+        repository.commit(shop=team_text("shop", weight))
+        await put(cluster[0], repository)
+    with pytest.raises(ApiError, match="version 3 was published meanwhile"):
+        await cluster[0].clock.run(membership(cluster[0]).undo("", "ann", number=2))
+
+
+async def test_anybody_stops_a_rollout_and_its_commit_stays_out(cluster, repository, monkeypatch):
+    repository.commit(blog=WRONG_SERVER)
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
+        await put(cluster[0], repository, "--no-wait")
+        await cluster[0].advance(1)
+        monkeypatch.setenv("SUDO_USER", "ann")
+        assert "- virtual_server 192.0.2.11 80 TCP: real_server 10.0.0.3" in await config(cluster[1], "undo")
+    assert "for ann has undone" in await refused(cluster[0], repository)
+
+
+async def test_an_undone_commit_blocks_later_ones_until_it_is_reverted(cluster, repository):
+    first, second = cluster
+    stale = repository.clone("stale")
+    stale.commit()
+    repository.git("pull", "-q", str(stale))
+    harmful = repository.commit(blog=WRONG_SERVER)
+    await put(first, repository)
+    await config(second, "undo")
+
+    # Neither an older pipeline nor a change on a node shows that git is corrected.
+    await put(first, stale)
+    edit(first, wiki=team_text("wiki"))
+    await put(first)
+    repository.commit(shop=team_text("shop", 5), wiki=team_text("wiki"))
+    for node in cluster:
+        output = await refused(node, repository)
+        assert f"git revert {harmful[:10]}" in output
+        assert "+ virtual_server 192.0.2.11 80 TCP: real_server 10.0.0.3" in output
+    repository.git("revert", "--no-edit", harmful)
+    await put(first, repository)
+    assert (await weights(cluster, "shop"), await weights(cluster, "blog")) == ([5, 5], [1, 1])
+
+    repository.commit(blog=WRONG_SERVER)  # after the revert, this is a new decision
+    await put(first, repository)
+
+
+async def test_an_undone_change_returns_by_its_word_also_from_the_files_of_a_node(cluster):
+    first, second = cluster
+    edit(first, blog=WRONG_SERVER)
+    await put(first)
+    await config(second, "undo")
+    edit(second, shop=team_text("shop", 5))
+    await put(second)
+    edit(first, blog=WRONG_SERVER)
+    word = word_in(await refused(first, "--force"))
+    await put(first, "--confirm", word)
+    edit(first, shop=team_text("shop", 6))
+    await put(first)
+    assert await weights(cluster, "blog") == [1, 1, 1]
+
+
+async def test_a_partial_revert_gets_a_trial_but_not_at_once(cluster, repository):
+    repository.commit(blog=WRONG_SERVER, shop=team_text("shop", 5))
+    await put(cluster[0], repository)
+    await config(cluster[0], "undo")
+    repository.commit(blog=team_text("blog"))
+    await refused(cluster[0], repository, "--at-once")
+    await put(cluster[0], repository)
+    assert await weights(cluster, "shop") == [5, 5]
+
+
+# ---------------------------------------------------------------- failed trials
+
+
+async def test_what_has_failed_a_trial_is_only_tried_again_or_accepted(cluster, repository):
+    first, second = cluster
+    harmful = repository.commit(blog=HARMFUL)
+    with fail_checks_of_the_broken_port(cluster), mock.patch.object(NodeTrial, "require", return_value=""):
+        assert f"revert or correct commit {harmful[:10]}" in await put(first, repository, status=1)
+        await config(first, "diff")  # its files are restored
+        repository.commit(shop=team_text("shop", 5))
+        assert f"git revert {harmful[:10]}" in await refused(second, repository, "--at-once")
+        assert "so the trial decides" in await put(first, repository, status=1)
+        await put(first, repository, "--accept")
+    assert await weights(cluster, "shop") == [5, 5]
+
+
+async def test_a_failed_test_must_be_repeated_on_the_node_that_has_shown_the_harm(cluster, repository):
+    first, second = cluster
+    repository.commit(blog=HARMFUL)
+    with fail_checks_of_the_broken_port([second]):
+        await put(second, repository, status=1)
+    with mock.patch.object(NodeTrial, "require", return_value="it has no clients now") as require:
+        output = await put(first, repository, status=1)
+        assert "lb1 runs it" in output
+        assert "it has no clients now" in " ".join(output.split())
+        assert [call.args[0] for call in require.call_args_list] == [[("quorum_lost", "blog")]]
+        repository.commit(blog=team_text("blog", 2))
+        await put(first, repository)
+
+
+async def test_a_full_disk_records_nothing(cluster, repository):
+    first, second = cluster
+    repository.commit(shop=team_text("shop", 5))
+    second.fill_disk()
+    await put(first, repository, status=1)
+    second.recover_disk()
+    assert "warning" not in await put(first, repository, "--at-once")
+    assert await weights(cluster, "shop") == [5, 5]
