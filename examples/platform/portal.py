@@ -5,6 +5,8 @@
     portal.py health blog
     portal.py delete blog
 
+With `--clone DIRECTORY` it changes a clone of the teams' repository, and not the files of the node.
+
 It runs on a node, and trusts its caller. A web front end would check who may use a team's name, and then call
 the same three methods.
 """
@@ -31,8 +33,11 @@ class Refused(Exception):
 
 
 class Portal:
-    def __init__(self, main: Path = MAIN, socket: Path = SOCKET) -> None:
+    """`is_clone` says that the main file is in a git clone, which nobody else uses."""
+
+    def __init__(self, main: Path = MAIN, socket: Path = SOCKET, *, is_clone: bool = False) -> None:
         self._main = main
+        self._is_clone = is_clone
         self._socket = socket
         self._daemon = Control(socket)
 
@@ -77,9 +82,17 @@ class Portal:
         if not re.fullmatch(r"[a-z][a-z0-9-]{0,30}", team):
             raise Refused("a team's name has small letters, digits and hyphens")
         file = self._main.parent / "teams" / f"{team}.conf"
-        lock = os.open(file.parent, os.O_RDONLY)
+        lock = os.open(self._main.parent / ".git" if self._is_clone else file.parent, os.O_RDONLY)
         try:
             await asyncio.to_thread(fcntl.flock, lock, fcntl.LOCK_EX)  # one order at a time
+            if self._is_clone:
+                await self._git("fetch")
+                await self._git("reset", "--hard", "@{upstream}")
+                await self._git("clean", "-fd")
+                file.parent.mkdir(exist_ok=True)
+                yield file
+                await self._ship(team)
+                return
             before = file.read_bytes() if file.exists() else None
             yield file
             try:
@@ -93,6 +106,28 @@ class Portal:
         finally:
             os.close(lock)
 
+    async def _ship(self, team: str) -> None:
+        """Push first, so that the cluster never has a commit that the pipeline's clone lacks."""
+        await self._git("add", "-A")
+        await self._git("commit", "--allow-empty", "-m", team)
+        await self._git("push")
+        try:
+            await self._put(team, str(self._main.parent))
+        except Refused:
+            await self._git("revert", "--no-edit", "HEAD")
+            await self._git("pull", "--rebase")
+            await self._git("push")
+            with contextlib.suppress(Refused):  # another pipeline may have published the order meanwhile
+                await self._put(team, str(self._main.parent))
+            raise
+
+    async def _git(self, *words: str) -> None:
+        await call("git", "-C", str(self._main.parent), *words)
+
+    async def _put(self, team: str, *directory: str) -> None:
+        options = ("--yes", "--reason", team, "--control", str(self._socket))
+        await call("keepalive-ctl", "cluster", "config", "put", *directory, *options)
+
     async def _apply(self, team: str) -> None:
         """Roll the files out to all nodes. A node that shares none just reloads."""
         if not (await self._daemon.get("/v1/cluster")).get("config_file"):
@@ -105,17 +140,20 @@ class Portal:
         removed = (await self._daemon.get("/v1/cluster/preview"))["removed_files"]
         if others := [name for name in removed if name != f"teams/{team}.conf"]:
             raise Refused(f"this node lacks {', '.join(others)}, which the order would remove from all nodes")
-        words = ("cluster", "config", "put", "--yes", "--reason", team, "--control", str(self._socket))
-        put = await asyncio.create_subprocess_exec(
-            "keepalive-ctl", *words, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
-        )
-        _, errors = await put.communicate()
-        if put.returncode:
-            raise Refused(errors.decode())
+        await self._put(team)
+
+
+async def call(*command: str) -> None:
+    process = await asyncio.create_subprocess_exec(
+        *command, stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.PIPE
+    )
+    _, errors = await process.communicate()
+    if process.returncode:
+        raise Refused(errors.decode())
 
 
 async def run(args: argparse.Namespace) -> None:
-    portal = Portal()
+    portal = Portal(args.clone.absolute() / MAIN.name, is_clone=True) if args.clone else Portal()
     if args.order == "create":
         await portal.create(args.team, args.address, args.servers)
     elif args.order == "delete":
@@ -127,6 +165,7 @@ async def run(args: argparse.Namespace) -> None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Self-service for teams.")
+    parser.add_argument("--clone", type=Path, metavar="DIRECTORY")
     orders = parser.add_subparsers(dest="order", required=True)
     for name in ("create", "health", "delete"):
         orders.add_parser(name).add_argument("team")

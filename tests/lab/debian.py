@@ -20,7 +20,7 @@ LONG = 60.0  # s
 APT_GET = """#!/bin/sh -e
 for package in "$@"; do
     case $package in
-    install | -y | etcd-client) ;;
+    install | -y | etcd-client | git) ;;
     nginx) systemctl start nginx ;;
     prometheus* | frr) ;;
     bird2) systemctl start bird ;;

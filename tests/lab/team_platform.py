@@ -1,7 +1,8 @@
 """The machines that docs/teams.md asks for, and a reader that runs its commands as they are printed.
 
 The nodes have a systemd of their own, with the real units of FRR, etcd and the daemon. `ssh` on a node makes
-the server restart its application, during which it refuses connections.
+the server restart its application, during which it refuses connections. The first server also has the
+git repository.
 """
 
 import asyncio
@@ -9,6 +10,7 @@ import contextlib
 import re
 import shutil
 import socket
+import subprocess
 import sys
 import textwrap
 import threading
@@ -44,7 +46,21 @@ router bgp 65000
  address-family ipv6 unicast
   neighbor V6 activate
 """
+GIT_CONFIG = """[url "git://10.3.0.11/"]
+insteadOf = git@git.example.org:
+[user]
+name = test
+email = test@example.org
+"""
+RUNBOOK = (ROOT / "docs/runbook.md").read_text()
+# As after a login, and then in the clone.
+LOGIN = "export PATH=/usr/local/sbin:$PATH; cd ~; [ ! -d lb ] || cd lb"
 SSH = '#!/bin/sh\ncurl -s "http://$1:22/"\n'
+
+
+def indented_blocks(text):
+    prose_and_commands = re.sub(r"(?ms)^```.*?^```", "", text)
+    return [textwrap.dedent(block) for block in re.findall(r"(?m)(?:^    .*\n)+", prose_and_commands)]
 
 
 class Platform(contextlib.ExitStack):
@@ -56,6 +72,7 @@ class Platform(contextlib.ExitStack):
         self.node = {}
         self.visited, self.requests, self.failures, self.restarts = set(), Counter(), [], []
         self._listeners = {}
+        self._machines = {}  # what switches each node off
 
     def build(self):
         self.client, self.router, self._lan = map(self._namespace, ("client", "router", "lan"))
@@ -99,9 +116,13 @@ class Platform(contextlib.ExitStack):
         bridge.ip(f"link set {namespace.name} master lan")
 
     def add_machine(self, number):
-        node = self.enter_context(contextlib.closing(Machine(f"node{number}", self.directory)))
-        self.node[number] = node
-        self.callback(self._save_log, node)
+        directory = self.directory / "rebuilt" if number in self.node else self.directory
+        directory.mkdir(exist_ok=True)
+        stack = self._machines[number] = self.enter_context(contextlib.ExitStack())
+        node = self.node[number] = stack.enter_context(
+            contextlib.closing(Machine(f"node{number}", directory))
+        )
+        stack.callback(self._save_log, node)
         self._plug(node.namespace, "eth0", self.router)
         self._plug(node.namespace, "eth1", self._lan)
         self._address(node.namespace, "eth0", f"10.0.0.{number}", f"fd00::{number}")
@@ -118,9 +139,27 @@ class Platform(contextlib.ExitStack):
         node.write("/usr/local/bin/ssh", SSH, 0o755)
         node.write("/usr/local/bin/python3", f'#!/bin/sh\nexec {sys.executable} "$@"\n', 0o755)
         node.write("/root/portal.py", (ROOT / "examples/platform/portal.py").read_text())
+        node.write("/etc/gitconfig", GIT_CONFIG)
         node.shell("mkdir -p /etc/keepalive_py")
         if number != 1:
             self._copy_certificate(node)
+
+    def lose_machine(self, number):
+        for bridge in (self.router, self._lan):
+            bridge.ip(f"link del {self.node[number].namespace.name}")
+        self._machines[number].close()
+
+    def replace_member(self):
+        """Follow the runbook, up to the set-up of the new node3."""
+        section = RUNBOOK.partition("## Replace a node and its etcd member")[2].partition("\n## ")[0]
+        elsewhere, start = indented_blocks(section)
+        self.etcdctl(elsewhere)
+        self.add_machine(3)
+        step = indented_blocks(first_cluster.GUIDE.partition("## 7. ")[2])[1].replace("N=1 ", "N=3 ")
+        self.node[3].shell(step.partition("systemctl start")[0] + start)
+
+    def etcdctl(self, script):
+        return self.node[1].shell(f'eval "$(grep ETCDCTL ~/.bashrc)"\n{script}')
 
     def _save_log(self, node):
         with contextlib.suppress(OSError):
@@ -148,8 +187,23 @@ class Platform(contextlib.ExitStack):
             server.ip(f"route add 10.200.{node}.0/24 via 10.3.0.{node}")
             server.ip(f"route add fd00:200:{node}::/64 via fd00:3::{node}")
         server.run(self._listen(server.name))
+        if number == 1:
+            self._start_git(server)
         restarts = server.run(asyncio.start_server(partial(self._restart, server.name), port=22))
         self.callback(server.call, lambda: (restarts.close(), self._listeners[server.name].close()))
+
+    def _start_git(self, server):
+        subprocess.run(["git", "init", "-q", "--bare", "-b", "master", self.directory / "lb.git"], check=True)
+        # `git daemon` would be a parent of the process that has to end.
+        programs = subprocess.check_output(["git", "--exec-path"], text=True).strip()
+        options = (
+            "--export-all",
+            "--enable=receive-pack",
+            "--listen=10.3.0.11",
+            f"--base-path={self.directory}",
+        )
+        daemon = self.enter_context(server.call(subprocess.Popen, [f"{programs}/git-daemon", *options]))
+        self.callback(daemon.kill)
 
     async def _listen(self, name):
         async def answer(reader, writer):
@@ -203,29 +257,36 @@ class Platform(contextlib.ExitStack):
     # ------------------------------------------------------------ the reader
 
     def blocks(self, title):
-        """Return the indented blocks of a section."""
-        return [textwrap.dedent(block) for block in re.findall(r"(?m)(?:^    .*\n)+", SECTIONS[title])]
+        return indented_blocks(SECTIONS[title])
 
     def set_up(self, number):
         self.node[number].shell(self.blocks("Set up the nodes")[0].replace("N=1 ", f"N={number} "))
+        self.node[number].write("/usr/local/sbin/publish", self.blocks("Set up the pipeline")[0], 0o755)
+
+    def shell(self, script, number=1):
+        return self.node[number].shell(f"{LOGIN}\n{script}")
+
+    def ship(self):
+        for block in self.blocks("Ship a change")[:2]:
+            self.run(block)
 
     def run(self, block):
         """Run a script on node1, or the commands behind prompts, whose output must be as printed."""
         steps = first_cluster.EXAMPLE.findall(block)
         if not steps:
-            self.node[1].shell(f"cd /root\n{block}")
+            self.shell(block)
         for name, command, expected in steps:
-            only_looks = re.search(r"status|curl|health", command)
+            only_looks = re.search(r"status|curl|portal.py health", command)
             end = time.monotonic() + (PATIENCE if only_looks else 0)
             while (output := self._output(name, command)) != expected:
                 assert time.monotonic() < end, f"{name}# {command}\n{output}\nbut the guide has:\n{expected}"
                 time.sleep(1)
 
     def _output(self, name, command):
-        script = f"cd /root; ({command}) 2>&1 || true"
+        script = f"({command}) 2>&1 || true"
         if name == "client":
             return self.client.output(["env", "-i", "bash", "-c", script], limit=PATIENCE)
-        return self.node[1].shell(script)
+        return self.shell(script)
 
     def follow(self, title):
         for block in self.blocks(title):

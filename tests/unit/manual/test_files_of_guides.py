@@ -9,7 +9,7 @@ import pytest
 from keepalive_py.library import lint, load
 
 DOCS = Path(__file__).parents[3] / "docs"
-WRITTEN = re.compile(r"(?ms)^    cat >/etc/keepalived/(\S+) <<END\n(.*?)^    END$")
+WRITTEN = re.compile(r"(?ms)^    cat >(?:/etc/keepalived/|(?=teams/))(\S+) <<END\n(.*?)^    END$")
 WHOLE_FILES = ("discovery", "first-service", "forwarding", "reliable-pool", "services", "sizing", "vrrp")
 
 
