@@ -138,5 +138,5 @@ REQUESTS = [
     Request("cluster config undo", "POST /v1/cluster/undo", with_a_version),
     Request("cluster forget lb3", "DELETE /v1/cluster/nodes", with_a_missing_node),
 ]
-# These leave nothing behind in the daemon: the first runs checks, and the second fills the caller's file.
-WITHOUT_STATE = {"POST /v1/checks/run", "POST /v1/config/copy"}
+# These leave nothing behind in the daemon: they run checks, fill the file of the caller, or only compare.
+WITHOUT_STATE = {"POST /v1/checks/run", "POST /v1/config/copy", "POST /v1/cluster/preview"}

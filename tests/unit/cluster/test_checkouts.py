@@ -143,6 +143,15 @@ async def slow_trial(*_):
     return await asyncio.sleep(5, TrialResult())
 
 
+async def test_a_repetition_does_not_wait_for_a_first_node_that_is_away(cluster, repository):
+    repository.commit(shop=team_text("shop", 5))
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
+        await put(cluster[0], repository, "--no-wait")
+        await cluster[0].stop()
+    await until(cluster[1], lambda: view(cluster[1])["missing_nodes"])
+    assert "waits for its first node lb1" in await refused(cluster[1], repository)
+
+
 async def test_an_invalid_checkout_leaves_no_trace_on_the_node(cluster, repository):
     repository.commit(shop=team_text("shop").replace("weight", "wieght"))
     assert "`wieght` is not a keyword" in await refused(cluster[0], repository)
