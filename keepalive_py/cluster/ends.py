@@ -100,6 +100,7 @@ class Ends:
 
     async def put(self, end: End) -> None:
         """Raises EtcdError. A full etcd must still end the cluster's overrides, so that is no error."""
+        self.by_id[end.id] = end  # so that a sweep before the watch shows it cannot make it look deleted
         with contextlib.suppress(EtcdFull):
             await self._client.put(ENDS + end.id, VALUE.encode(asdict(end)))
 

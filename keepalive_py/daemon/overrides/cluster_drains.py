@@ -8,12 +8,11 @@ has the cluster component publish that description again.
 from __future__ import annotations
 
 import asyncio
+import json
 import time
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar, Final
 
-from keepalive_py.cluster.nodes import MAX_LISTED
 from keepalive_py.cluster.peers import LOCAL_OVERRIDES
 from keepalive_py.component import Component
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
@@ -30,11 +29,24 @@ __all__ = ["ClusterDrains", "drain_name"]
 
 MIN_INTERVAL: Final = 1.0  # seconds from one count to the next
 MAX_DUTY_CYCLE: Final = 0.05  # of the time that counting may take
+MAX_LIST_SIZE: Final = 200_000  # bytes, for about 1,500 overrides; etcd takes 1.5 MB in a key
 
 
 def drain_name(override: Override) -> str:
     """Return a name that no earlier drain of the server had."""
     return f"{override.target_text()} at {override.created_at:.3f}"
+
+
+def _first_rows(rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Return as many rows as fit into MAX_LIST_SIZE, without the fields that have their default."""
+    listed, size = [], 0
+    for row in rows:
+        short = {name: value for name, value in row.items() if value}
+        size += len(json.dumps(short))
+        if size > MAX_LIST_SIZE:
+            break
+        listed.append(short)
+    return listed
 
 
 class ClusterDrains(Component):
@@ -55,11 +67,16 @@ class ClusterDrains(Component):
         rows = (
             drain_as_json(name, each) for name in drains.current for each in drains.all_of(name, clocks.now())
         )
+        described = {
+            LOCAL_OVERRIDES: _first_rows(override.as_json() for override in store.local),
+            "hidden_overrides": _first_rows(override.as_json() for override in store.hidden),
+        }
+        unlisted = len(store.local) + len(list(store.hidden)) - sum(map(len, described.values()))
         return {
+            **described,
+            "unlisted_overrides": unlisted,
+            "address_drains": _first_rows(rows),
             "drained": self.completed(),
-            LOCAL_OVERRIDES: [override.as_json() for override in islice(store.local, MAX_LISTED)],
-            "hidden_overrides": [override.as_json() for override in islice(store.hidden, MAX_LISTED)],
-            "address_drains": list(islice(rows, MAX_LISTED)),
         }
 
     def completed(self) -> list[str]:

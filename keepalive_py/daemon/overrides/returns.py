@@ -33,7 +33,7 @@ RETURN_TIME: Final = 30.0  # seconds for which an override has "just" ended
 POLL_INTERVAL: Final = 0.2  # seconds
 WAIT_SLACK: Final = 30.0  # seconds for which a wait outlasts its caller's deadline
 MAX_WAITS: Final = 256
-MAX_NAMED: Final = 5  # servers of one service
+MAX_NAMED: Final = 5  # servers of one service, and services with notes for other nodes
 OTHER_SERVICES: Final = ""  # stands for those beyond MAX_LISTED
 
 Json = dict[str, Any]
@@ -56,7 +56,7 @@ class Wait:
         awaited = dict(islice(self.awaited.items(), MAX_LISTED))
         if len(self.awaited) > MAX_LISTED:
             awaited[OTHER_SERVICES] = ["servers of further services have not passed their checks"]
-        return {"awaited": awaited, "notes": dict(islice(self.notes.items(), MAX_LISTED))}
+        return {"awaited": awaited, "notes": dict(islice(self.notes.items(), MAX_NAMED))}
 
 
 class Returns(Component):

@@ -335,6 +335,16 @@ async def test_one_command_takes_a_thousand_servers(nodes):
     assert lb1.environment.etcd.revision - revision < 100
 
 
+async def test_a_node_publishes_no_more_overrides_than_etcd_takes(nodes):
+    servers = many(300)
+    cluster, lb1, lb2 = await nodes(service([A, *servers], check="") + BGP)
+    await ctl(lb2, f"drain {' '.join(servers)} --local --reason {'x' * 1000}")
+    await cluster.advance(2)
+    assert "more overrides of its own than it publishes" in await ctl(lb1, "cluster status")
+    await ctl(lb1, f"undrain {' '.join(servers)} --reason {'x' * 1000}")
+    assert len(await serving(lb2)) == 301
+
+
 async def test_a_burst_through_etcd_shares_its_writes(nodes, monkeypatch):
     servers = many(40)
     cluster, lb1, lb2 = await nodes(service([A, *servers], check="") + BGP)

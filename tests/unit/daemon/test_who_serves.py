@@ -244,3 +244,25 @@ async def test_a_service_that_has_never_worked_stays_a_warning_after_a_reload(mo
     await results(lb, "refused", A)
     assert await lb.reload(pool([A], [], "delay_loop 5"))
     assert problems(lb)["no_server"] == "warning"
+
+
+@pytest.mark.parametrize("weight", [0, 1])
+async def test_an_agents_drain_prevails_over_a_weight_by_command(mock_daemon, weight):
+    lb = await mock_daemon(pool([A, B]).replace("TCP_CHECK", f"weight {weight}\nTCP_CHECK", 1))
+    await override(lb, A, "weight", 2)
+    await results(lb, Passed("drain", weight=0, percent=0), A)
+    assert await serving(lb) == {B}
+    with pytest.raises(ApiError, match="no server would be left"):
+        await override(lb, B, "drain")
+    await results(lb, Passed("up"), A)
+    assert (await lb.table())[WEB][A] == 2
+
+
+async def test_a_reload_says_that_an_override_hides_a_changed_weight(mock_daemon):
+    lb = await mock_daemon(pool([A, B]))
+    await override(lb, A, "weight", 2)
+    lb.config_file.write_text(pool([A, B]).replace("TCP_CHECK", "weight 0\nTCP_CHECK"))
+    result = await lb.ctl("reload")
+    assert (result.stdout + result.stderr).count("has no effect under an override") == 1
+    assert f"to end it: keepalive-ctl enable {A}" in result.stdout + result.stderr
+    assert await serving(lb) == {A}
