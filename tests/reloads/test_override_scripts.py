@@ -44,7 +44,7 @@ def test_no_script_of_the_last_release_gets_a_worse_effect_unnoticed(way, tmp_pa
 
 
 @pytest.mark.parametrize("reason", ["", "job"])
-async def test_an_exception_of_0_10_survives_the_upgrade_and_none_arises_in_a_downgrade(tmp_path, reason):
+async def test_an_exception_of_0_10_ends_with_the_upgrade_and_none_arises_in_a_downgrade(tmp_path, reason):
     def weights(source, directory, *commands):
         script = [[command, reason, service] for command, service in commands]
         return run_scripts(source, tmp_path / directory, "api", [script], keeps=True)[0][1]
@@ -52,9 +52,7 @@ async def test_an_exception_of_0_10_survives_the_upgrade_and_none_arises_in_a_do
     def run_all():
         commands = ("drain", ""), ("weight 5", "shop")
         assert weights(source_of("389cb72"), "up", *commands) == [5, 0]
-        assert weights(ROOT, "up", ("drain", "blog")) == [5, 0]
-        assert weights(ROOT, "up") == [5, 0]
-        assert weights(ROOT, "up", ("drain", "")) == [0, 0]
+        assert weights(ROOT, "up") == [0, 0]
         assert weights(ROOT, "down", *commands) == [0, 0]
         assert weights(source_of(LAST_RELEASE), "down", ("drain", "blog")) == [0, 0]
         assert weights(ROOT, "down") == [0, 0]

@@ -24,6 +24,7 @@ from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.health.history import SIZE
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.health.verdict import Passed
 from keepalive_py.system import clocks
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
@@ -152,6 +153,9 @@ class Returns(Component):
                 for server, service in self._returning.items()
                 if server.returned_at > oldest and (server.awaited or not server.alive)
             }
+            for server in self._returning:
+                for checker in filter(_is_within_round, server.checkers):
+                    self._run_now(checker)
             for wait in self._waits.values():
                 self._look_at(wait)
             if self.describe() != before:
@@ -190,15 +194,23 @@ class Returns(Component):
             parts = min(len(getattr(checker.config, "urls", ())) or 1, SIZE)
             if not all(results[-parts:]):
                 return f"{kind} fails"
-            if len(results) < parts:
-                if subscription := self._balancer.probes.subscriptions.get(checker):
-                    self._balancer.engine.run_now(subscription)
+            if len(results) < parts or _is_within_round(checker):
+                self._run_now(checker)
                 return f"{kind} has not passed yet"
         return "" if checker.up else f"{kind} is still down"
+
+    def _run_now(self, checker: CheckerState) -> None:
+        if subscription := self._balancer.probes.subscriptions.get(checker):
+            self._balancer.engine.run_now(subscription)
 
     async def release(self, *, keep_table: bool) -> None:
         if self._task is not None:
             await cancel_and_wait([self._task])
+
+
+def _is_within_round(checker: CheckerState) -> bool:
+    """Tell whether a check that is down has passed a part, and needs further runs for its verdict."""
+    return not checker.up and isinstance(checker.last, Passed) and checker.last.partial
 
 
 def _why_not_awaited(service: ServiceState, server: ServerState) -> str:

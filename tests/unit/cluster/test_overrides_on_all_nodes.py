@@ -216,6 +216,19 @@ async def test_a_wait_counts_only_new_checks_on_every_node(nodes, is_drained):
     assert await serving(lb2) == [A, B]
 
 
+@pytest.mark.parametrize("command", [f"undrain {A} --wait 3s", f"undrain {A}"])
+async def test_a_returning_server_passes_all_its_urls_without_their_intervals(nodes, command):
+    check = "HTTP_GET {\nretry 0\nurl {\npath /a\n}\nurl {\npath /b\n}\n}\n"
+    cluster, lb1, lb2 = await nodes(service(check=check).replace("delay_loop 6", "delay_loop 20") + BGP)
+    await ctl(lb1, f"drain {A}")
+    lb2.fail(A)
+    await cluster.advance(45)
+    lb2.recover(A)
+    await ctl(lb1, command)
+    await ctl(lb1, f"drain {B}")
+    assert A in await serving(lb2)
+
+
 async def test_a_wait_needs_a_node_also_while_none_announces_the_address(nodes):
     cluster, lb1, _ = await nodes(service([A]) + BGP)
     cluster.fail(A)
