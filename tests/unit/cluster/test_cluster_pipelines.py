@@ -1,0 +1,33 @@
+"""Pipelines, fixes and undos on a cluster with faults. `python -m lab.cluster_pipelines` plays many more."""
+
+from unittest import mock
+
+import pytest
+from lab.cluster_jobs import Step
+from lab.cluster_pipelines import generate, play
+
+from keepalive_py.cluster.objections import Objections
+
+pytestmark = pytest.mark.slow
+
+COMMIT = Step(4, "lb1", "commit", person="shop")
+OTHER_COMMIT = Step(4, "lb2", "commit", person="blog")
+# For each check of `put`, a history that needs it, and the promise that is broken without it.
+SAFEGUARDS = {
+    "of_commit": ("order", [COMMIT, Step(8, "lb2", "retry", value=1)]),
+    "of_node_changes": ("fix", [Step(1, "lb2", "fix", person="blog"), COMMIT]),
+    "of_running_edits": ("fix", [Step(1, "lb2", "edit", person="blog"), COMMIT]),
+    "of_undone": ("undone", [COMMIT, Step(1, "lb2", "undo"), OTHER_COMMIT]),
+}
+
+
+@pytest.mark.parametrize("seed", range(2))
+async def test_a_history_breaks_no_promise(seed):
+    assert (await play(generate(seed))).violations == []
+
+
+@pytest.mark.parametrize("safeguard", SAFEGUARDS)
+async def test_a_missing_safeguard_is_found(safeguard):
+    promise, history = SAFEGUARDS[safeguard]
+    with mock.patch.object(Objections, safeguard, return_value=[]):
+        assert {text.partition(":")[0] for text in (await play(history)).violations} == {promise}
