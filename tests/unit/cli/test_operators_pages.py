@@ -27,6 +27,7 @@ def commands(text: str) -> Iterator[str]:
     for found in (*QUOTED.findall(text), *WHOLE.findall(text)):
         command = re.sub(r"<\(.*?\)", "FILE", found)  # process substitution of bash
         command = re.split(r"\s*(?:>|&&|\|\|)", command, maxsplit=1)[0]
+        command = command.removesuffix(' "$@"')  # the further options of a script
         if "…" not in command and command != "keepalive-ctl: no daemon answers":
             yield command.strip()
 
