@@ -24,10 +24,14 @@ def reason_to_stay(unit: str, read_routes: Callable[[], LeftRoutes]) -> str:
     routes = read_routes()
     neighbours = _neighbours_of(routes)
 
-    def look() -> Sighting:
-        return _ask_systemd(unit) if unit else _look_for_daemon(neighbours, routes, read_routes())
+    def look(last: Sighting) -> Sighting:
+        return _ask_systemd(unit, last) if unit else _look_for_daemon(neighbours, routes, read_routes())
 
-    sighting = look()
+    sighting = look(Sighting(Phase.ABSENT))
+    # A start hides how the last daemon has ended. Only its own end shows whether this is a loop of crashes.
+    while routes.keeps and routes.has_stopped and sighting.phase is Phase.STARTING:
+        time.sleep(POLL_INTERVAL)
+        sighting = look(sighting)
     # systemd knows better than the status, which a full disk may have left as it was long ago.
     is_orderly = sighting.phase is Phase.STOPPED or (
         routes.has_stopped and sighting.phase is not Phase.CRASHED
@@ -38,13 +42,13 @@ def reason_to_stay(unit: str, read_routes: Callable[[], LeftRoutes]) -> str:
     pids = {sighting.pid}
     while (verdict := grace.judge(sighting, time.monotonic())) is Verdict.WAIT:
         time.sleep(POLL_INTERVAL)
-        sighting = look()
+        sighting = look(sighting)
         pids.add(sighting.pid)
     if verdict is Verdict.IS_BACK:
         return f"{unit or 'a daemon'} runs again"
     managers = [each for each in find_managers() if each not in neighbours]
     # A start of the unit that is not ready may have claimed the table already.
-    pids = {*pids, look().pid} - {0}
+    pids = {*pids, look(sighting).pid} - {0}
     others = [each for each in managers if each.pid not in pids]
     present = read_routes()
     is_new = not present.has_stopped and present.pid not in {0, routes.pid, *pids}
@@ -71,8 +75,11 @@ def _look_for_daemon(neighbours: Collection[Manager], first: LeftRoutes, present
     return Sighting(Phase.ABSENT)
 
 
-def _ask_systemd(unit: str) -> Sighting:
-    """This uses only options and properties that systemd 219 has."""
+def _ask_systemd(unit: str, last: Sighting) -> Sighting:
+    """This uses only options and properties that systemd 219 has.
+
+    A busy systemd may not answer. Then the `last` sighting holds, as long as its process exists.
+    """
     command = ["systemctl", "show", "--property=ActiveState,SubState,Result,MainPID,ExecMainCode", unit]
     try:
         lines = run_blocking(command, SYSTEMCTL_TIMEOUT).stdout.splitlines()
@@ -82,7 +89,7 @@ def _ask_systemd(unit: str) -> Sighting:
     state, step = shown.get("ActiveState", ""), shown.get("SubState", "")
     pid = int(shown.get("MainPID", "0"))
     if not state:
-        return Sighting(Phase.ABSENT)
+        return last if os.path.exists(f"/proc/{last.pid}") else Sighting(Phase.ABSENT)
     if state in ("active", "reloading"):
         return Sighting(Phase.READY, pid)
     if step.startswith("start"):
