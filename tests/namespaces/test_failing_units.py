@@ -19,10 +19,12 @@ virtual_server {VIP} 80 {{
 """
 VALUES = "config: /etc/keepalived/keepalived.conf\nmax_removals: 30\noptions: [--dataplane=nftables]\n"
 TWO_STARTS = "[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=2\n"
+# What a takeover of 0.11.0 has written, if keepalived's unit had such a command.
+TAKEN_OVER = "[Service]\nExecStopPost=\nExecStopPost=/bin/true\n"
 
 
 @pytest.mark.release(but=["rendered"])
-@pytest.mark.parametrize("unit", ["shipped", "rendered"])
+@pytest.mark.parametrize("unit", ["shipped", "rendered", "taken_over"])
 def test_addresses_stay_through_a_crash_and_go_if_no_daemon_comes(unit, tmp_path):
     with contextlib.closing(Machine("node", tmp_path)) as node:
 
@@ -38,6 +40,8 @@ def test_addresses_stay_through_a_crash_and_go_if_no_daemon_comes(unit, tmp_path
             node.install_unit(
                 "keepalive-py.service", rendered(str(template), f"{tmp_path}/values.yaml", "").text
             )
+        if unit == "taken_over":
+            node.write(f"{UNITS}/keepalive-py.service.d/zz-takeover.conf", TAKEN_OVER)
         node.write(f"{UNITS}/keepalive-py.service.d/limit.conf", TWO_STARTS)
         node.write("/etc/default/keepalive-py", "DAEMON_ARGS=--dataplane=nftables\n")
         node.write("/etc/keepalived/keepalived.conf", CONFIG)
@@ -57,3 +61,25 @@ def test_addresses_stay_through_a_crash_and_go_if_no_daemon_comes(unit, tmp_path
 
         node.shell("systemctl kill --kill-who=main --signal=KILL keepalive-py")
         equal(is_announced, False, within=LONG, what="the withdrawal")
+
+
+def test_only_a_node_that_has_announced_needs_the_program_after_a_stop(tmp_path):
+    """The program may be removed or replaced at once. That must leave no failed unit."""
+    with contextlib.closing(Machine("node", tmp_path)) as node:
+
+        def calls():
+            node.shell(": >/var/lib/keepalive_py/calls; systemctl start keepalive-py-withdraw")
+            return node.shell("cat /var/lib/keepalive_py/calls").split()
+
+        node.path("/usr/local/bin/keepalive-ctl").unlink(missing_ok=True)
+        node.write("/usr/local/bin/keepalive-ctl", '#!/bin/sh\necho "$@" >/var/lib/keepalive_py/calls', 0o755)
+        node.shell("mkdir -p /var/lib/keepalive_py; systemctl daemon-reload")
+        assert calls() == []
+
+        words = ["announcer", "withdraw", "--unless-restarted=keepalive-py.service"]
+        for name in ("status.json", "announcer.json"):
+            node.write(f"/var/lib/keepalive_py/{name}", "")
+            assert calls() == words
+            node.shell(f"rm /var/lib/keepalive_py/{name}")
+        node.write("/etc/default/keepalive-py", "WITHDRAW_ARGS=--state-directory=/var/lib/other\n")
+        assert calls() == [*words, "--state-directory=/var/lib/other"]

@@ -1,6 +1,7 @@
 """What becomes of the routes when the daemon is gone: the command, with a systemd that follows a script."""
 
 import os
+import subprocess
 from dataclasses import asdict
 from ipaddress import ip_address
 from pathlib import Path
@@ -66,6 +67,8 @@ class Node:
 
     def _show(self, *_):
         _, state, *pid = [step for step in self.script if step[0] <= self.now][-1]
+        if state == "silent":
+            raise subprocess.TimeoutExpired("systemctl", 5)
         values = zip(
             ("ActiveState", "SubState", "Result", "ExecMainCode"), STATES[state].split(), strict=True
         )
@@ -90,6 +93,15 @@ def loop(life, state="starting"):
     return sorted(steps + [(at + 1, state, 100 + n) for n, (at, _) in enumerate(steps)])
 
 
+NO_PID = 2**22 + 1  # beyond Linux's limit
+# On a busy host, the next start has begun before the command first asks systemd.
+LATE_LOOP = [(at - 1, *rest) for at, *rest in loop(14)]
+SILENT_START = [
+    (0, "starting", os.getpid()),
+    (15, "silent"),
+    (20, "starting", os.getpid()),
+    (60, "ready", os.getpid()),
+]
 ENDS = {
     "stop": (STOP, [(0, "stopped")], ("kadrain", 10)),
     "restart": (STOP, [(0, "starting", 8), (2, "ready", 8)], ("kavip", 5)),
@@ -111,6 +123,10 @@ ENDS = {
     "keep, and a stop after a crash": ({**KEEP, "running": True}, [(0, "forgotten")], ("kadrain", 20)),
     "keep, and a crash": ({**KEEP, "running": True}, loop(1.5), ("kadrain", 20)),
     "keep, and an unsaved start": ({**KEEP, "running": False}, loop(1.5), ("kadrain", 20)),
+    "keep, and a loop that is seen late": ({**KEEP, "running": False}, LATE_LOOP, ("kadrain", 34)),
+    "keep, and a restart": ({**KEEP, "running": False}, [(0, "starting", 8), (2, "ready", 8)], ("kavip", 2)),
+    "slow restart, and a silent systemd": (STOP, SILENT_START, ("kavip", 63)),
+    "failed start, and a silent systemd": (STOP, [(0, "starting", NO_PID), (5, "silent")], ("kadrain", 10)),
     "no lowering": ({**CRASH, "on_end": {"interface": "kavip"}}, loop(1.5), ("", 20)),
     "stop of 0.11.0": ({"running": False, "stop": STOP["stop"]}, [(0, "stopped")], ("kadrain", 10)),
     "keep of 0.11.0": ({"running": False}, [(0, "stopped")], ("kavip", 0)),
@@ -217,7 +233,7 @@ def test_the_units_call_what_there_is():
     daemon, withdrawal = (settings(f"keepalive-py{more}.service") for more in ("", "-withdraw"))
     assert daemon["ExecStopPost"].endswith(" start keepalive-py-withdraw.service")
     assert withdrawal["ProtectHome"] == daemon["ProtectHome"]
-    _, program, *words = withdrawal["ExecStart"].split()
+    program, *words = withdrawal["ExecStart"].partition("' sh ")[2].split()
     assert program == "keepalive-ctl"
     given = ctl.argument_parser().parse_args([word for word in words if not word.startswith("$")])
     assert given.run is not None
