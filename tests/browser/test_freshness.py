@@ -146,6 +146,7 @@ async def test_the_reason_and_the_age_of_an_outage_follow(page, show, tmp_path):
 
 async def test_a_new_link_works_in_the_tab_of_a_used_one(page, show):
     seen = await show(config())
+    await page.eval("sessionStorage.clear()")
     await page.open("about:blank")
     await page.open(f"http://127.0.0.1:{seen.server.port}/#once=used")
     await page.until("document.querySelector('#entry-trouble').innerText.includes('already used')")

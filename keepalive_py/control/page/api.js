@@ -43,8 +43,8 @@ export async function enter() {
   if (!kind) return;
   history.replaceState(null, "", location.pathname);
   if (kind === "token") return setToken(value);
-  sessionStorage.setItem(LINK_KEY, "yes");
   setToken((await ask("POST", "/session", { once: value })).token); // a used link leaves the present token
+  sessionStorage.setItem(LINK_KEY, "yes");
 }
 
 /** Tell whether `keepalive-ctl dashboard` serves the page. It knows no tokens, only its links. */
