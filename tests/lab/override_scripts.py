@@ -61,7 +61,9 @@ async def run(way, keeps=""):
         store = daemon.balancer.overrides
         for script in json.load(sys.stdin):
             if not keeps:
-                store.delete(list(store.overrides), "the test")
+                deletion = store.delete(list(store.overrides), "the test")
+                if deletion is not None:  # the released store returns a coroutine
+                    await deletion
             successes = []
             for command, reason, service in script:
                 word, *weight = command.split()
