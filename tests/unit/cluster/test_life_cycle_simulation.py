@@ -15,10 +15,8 @@ from keepalive_py.daemon.reload.shared_text import SharedText
 
 
 # With the last two seeds, a version replaces an edit whose `put` still waits.
-# Seed 10 is left out for a known gap: a daemon that crashes after it has applied a rollback, and before it
-# has saved and acknowledged that, starts with the files again.
 @pytest.mark.sampled
-@pytest.mark.parametrize("seed", [*range(10), *range(11, 41), 2590, 4768])
+@pytest.mark.parametrize("seed", [*range(41), 2590, 4768])
 def test_no_history_has_a_violation(seed):
     assert not simulate(seed).violations
 
