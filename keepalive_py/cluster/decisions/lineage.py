@@ -128,5 +128,5 @@ def _ends(record: Undone, source: Version, later: Version) -> bool:
     if record.word in later.holds or later.digest == record.version.digest:
         return True
     if later.is_checkout:
-        return not later.is_behind
+        return not later.is_behind and not later.has_uncommitted
     return later.is_from_files and not source.is_checkout and later.node == source.node

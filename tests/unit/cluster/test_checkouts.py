@@ -243,6 +243,32 @@ def test_only_changes_that_reach_the_version_count_as_uncommitted(repository):
     assert uncommitted(repository.path / "teams", ["*.conf"]) == ["blog.conf", "new.conf", "wiki.conf"]
 
 
+def test_a_sparse_clone_is_not_its_commit(repository):
+    repository.git("sparse-checkout", "set", "--no-cone", "/keepalived.conf", "/teams/shop.conf")
+    with pytest.raises(KeepaliveError, match=r"lacks teams/blog\.conf.*git sparse-checkout disable"):
+        reading.read_checkout(str(repository), PATTERNS)
+
+
+def test_a_submodule_must_be_checked_out(repository, tmp_path):
+    teams = Repository.create(tmp_path / "other")
+    repository.git("-c", "protocol.file.allow=always", "submodule", "add", "-q", str(teams), "more")
+    repository.commit()
+    patterns = [*PATTERNS, "more/teams/*.conf"]
+    assert "more/teams/shop.conf" in reading.read_checkout(str(repository), patterns).files
+    clone = repository.clone("clone")
+    with pytest.raises(KeepaliveError, match=r"lacks more.*git submodule update --init"):
+        reading.read_checkout(str(clone), patterns)
+    assert not reading.read_checkout(str(clone), PATTERNS).uncommitted
+
+
+def test_the_refusal_of_a_clone_of_another_user_has_the_remedy_of_git(repository, monkeypatch):
+    monkeypatch.setenv("GIT_TEST_ASSUME_DIFFERENT_OWNER", "1")
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", "/dev/null")
+    monkeypatch.setenv("GIT_CONFIG_NOSYSTEM", "1")
+    with pytest.raises(KeepaliveError, match=r"cannot read the commit.*safe\.directory"):
+        reading.read_checkout(str(repository), PATTERNS)
+
+
 def test_a_wrong_directory_is_no_empty_version(tmp_path):
     for patterns, message in ((PATTERNS, "lacks keepalived.conf"), (PATTERNS[1:], "has no file")):
         with pytest.raises(KeepaliveError, match=message):
@@ -432,6 +458,31 @@ async def test_an_undone_commit_blocks_later_ones_until_it_is_reverted(cluster, 
 
     repository.commit(blog=WRONG_SERVER)  # after the revert, this is a new decision
     await put(first, repository)
+
+
+async def test_no_number_of_older_pipelines_ends_an_undo(cluster, repository):
+    older = []
+    for name in ("first", "second"):
+        repository.commit()
+        older.append(repository.clone(name))
+    harmful = repository.commit(blog=WRONG_SERVER)
+    await put(cluster[0], repository)
+    await config(cluster[0], "undo")
+    for clone in older:
+        await put(cluster[0], clone)
+    repository.commit(wiki=team_text("wiki"))
+    assert f"git revert {harmful[:10]}" in await refused(cluster[0], repository)
+
+
+async def test_a_revert_that_is_not_committed_does_not_end_an_undo(cluster, repository):
+    harmful = repository.commit(blog=WRONG_SERVER)
+    await put(cluster[0], repository)
+    await config(cluster[0], "undo")
+    edited = repository.clone("edited")
+    write_teams(edited.path, blog=team_text("blog"))
+    await put(cluster[0], edited, "--confirm", word_in(await refused(cluster[0], edited)))
+    repository.commit(wiki=team_text("wiki"))
+    assert f"git revert {harmful[:10]}" in await refused(cluster[0], repository)
 
 
 async def test_an_undone_change_returns_by_its_word_also_from_the_files_of_a_node(cluster):

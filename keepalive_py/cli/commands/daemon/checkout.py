@@ -26,6 +26,8 @@ __all__ = ["offered", "read_checkout"]
 MAX_COMMITS: Final = 100_000  # among which the cluster's commit is looked for
 MAX_RECENT: Final = 200  # commits whose texts count as seen
 GIT_TIMEOUT: Final = 60.0  # seconds
+SUBMODULE: Final = "160000"  # a mode in `git ls-files`
+SPARSE: Final = "S"  # its tag for a file that git does not look for
 # A hook of git sets these for its own repository, which need not be that of the directory.
 OTHER_REPOSITORY: Final = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE", "GIT_COMMON_DIR")
 
@@ -69,6 +71,7 @@ def read_checkout(directory: str, patterns: Sequence[str]) -> Checkout:
         return Checkout(_read_files(root, patterns)[0], no_commit=str(why))
     files, targets = _read_files(root, patterns)
     try:
+        _require_whole(root, patterns, files)
         checkout = replace(_history(root, commit, files), uncommitted=_uncommitted(root, patterns, targets))
         # Another job may pull into the same clone, and the texts could then be of two commits.
         if _head(root) != commit or _read_files(root, patterns)[0] != files:
@@ -131,8 +134,8 @@ def _git(root: Path, *words: str) -> str:
     except subprocess.TimeoutExpired:
         raise KeepaliveError(f"`git {words[0]}` has not ended within {GIT_TIMEOUT:g} s") from None
     if done.returncode:
-        first_line = done.stderr.decode(errors="replace").strip().partition("\n")[0]
-        raise NoCommit(f"git says: {first_line}" if first_line else "")
+        message = " ".join(done.stderr.decode(errors="replace").split())  # later lines have the remedy
+        raise NoCommit(f"git says: {message}" if message else "")
     return os.fsdecode(done.stdout)
 
 
@@ -147,6 +150,21 @@ def _head(root: Path) -> str:
         if str(why):  # as for a repository of another user. Without its commit, nothing would protect it
             raise KeepaliveError(f"cannot read the commit of {root}: {why}") from None
         raise NoCommit("its repository has no commit") from None
+
+
+def _require_whole(root: Path, patterns: Sequence[str], files: Collection[str]) -> None:
+    """`git status` is silent about what was never checked out, and the version would remove those files."""
+    for row in filter(None, _git(root, "ls-files", "-z", "-t", "--stage").split("\0")):
+        facts, _, name = row.partition("\t")  # TAG MODE BLOB STAGE
+        tag, mode = facts.split()[:2]
+        if mode == SUBMODULE:
+            depth = name.count("/") + 1
+            above = ("/".join(each.split("/")[:depth]) for each in patterns if each.count("/") >= depth)
+            is_there = (root / name / ".git").exists() or any(each.startswith(f"{name}/") for each in files)
+            if not is_there and any(path_matches(each, name) for each in above):
+                raise KeepaliveError(f"{root} lacks {name} of its commit: run `git submodule update --init`")
+        elif tag == SPARSE and name not in files and any(path_matches(each, name) for each in patterns):
+            raise KeepaliveError(f"{root} lacks {name} of its commit: run `git sparse-checkout disable`")
 
 
 def _history(root: Path, commit: str, files: Mapping[str, bytes]) -> Checkout:
