@@ -60,7 +60,7 @@ def test_the_job_loses_no_request(tmp_path):
         site.visited.add(SHOP)
 
         # Beside a host in repair only one other server is left, so the job must wait for each node's check.
-        node.shell("keepalive-ctl disable 10.3.0.13 --reason repair")
+        node.shell("keepalive-ctl disable 10.3.0.13:80 --service 192.0.2.10:80 --reason repair")
         node.shell(f"/root/deploy {HOSTS}")
         assert site.restarts == ["server1", "server2"]
 
