@@ -131,6 +131,8 @@ class Returns(Component):
                 awaited += _lines(published["awaited"], {*labels, OTHER_SERVICES}, peer.name)
                 others = (line for line in _lines(published["notes"], labels) if line not in own_notes)
                 notes = [*notes, *(f"on {peer.name}, {line}" for line in others)]
+        missing = membership.missing_receivers(wait.services.values()) if wait.services else ()
+        notes = [*(f"not verified on {name}, which is missing" for name in missing), *notes]
         return {"awaited": awaited, "notes": notes}
 
     def _follow(self, service: ServiceState, server: ServerState) -> None:

@@ -236,6 +236,18 @@ async def test_a_wait_needs_a_node_also_while_none_announces_the_address(nodes):
     await ctl(lb1, f"enable {A} --wait 5s", status=1)
 
 
+async def test_a_wait_names_a_node_that_it_has_lost(nodes):
+    cluster, lb1, lb2 = await nodes()
+    lb2.fail(A)
+    wait = lb1.start_ctl("undrain", A, "--wait", "1m")
+    await cluster.advance(2)
+    lb2.fail_etcd()
+    await cluster.advance(20)
+    assert wait.result().status == 0
+    assert "not verified on lb2, which is missing" in wait.result().stdout
+    assert "the checks have passed" not in wait.result().stdout
+
+
 async def test_a_wait_names_what_it_leaves_out(nodes):
     cluster, lb1, _ = await nodes(service() + service(["10.0.0.3:80"], "192.0.2.11", check="") + BGP)
     await ctl(lb1, f"disable {A} --reason repair")
@@ -308,17 +320,34 @@ async def test_a_missing_node_counts_unless_a_live_one_is_master(nodes, lost, as
     await ctl(cluster[asked], f"drain {A} --wait 5s", status)
 
 
-@pytest.mark.parametrize("is_drained", [False, True])
-async def test_a_removal_fails_beside_a_node_with_lowered_routes(mock_cluster, tmp_path, is_drained):
+async def with_shared_file(mock_cluster, tmp_path):
     shared = "config_file /etc/keepalived/web.conf\nsettle_time 1\n}"
     main = tmp_path / "etc" / "keepalived.conf"
     main.parent.mkdir()
     main.write_text("include /etc/keepalived/web.conf\n" + BGP + CLUSTER.replace("}", shared))
     main.with_name("web.conf").write_text(service() + service(address="192.0.2.11"))
     cluster = await mock_cluster(main, "lb1", "lb2")
-    lb1, lb2 = cluster
     await cluster.advance(30)
-    await ctl(lb1, "cluster config put")
+    await ctl(cluster["lb1"], "cluster config put")
+    return cluster, *cluster
+
+
+async def test_a_removal_also_fails_when_it_is_repeated(mock_cluster, tmp_path):
+    cluster, lb1, lb2 = await with_shared_file(mock_cluster, tmp_path)
+    lb2.fail_etcd()
+    await cluster.advance(30)
+    checkout = tmp_path / "checkout"
+    checkout.mkdir()
+    (checkout / "web.conf").write_text(service())
+    for _ in range(2):
+        assert "cluster forget lb2" in await ctl(lb1, f"cluster config put {checkout} --yes", status=1)
+    await ctl(lb1, "cluster forget lb2")
+    assert "has these files already" in await ctl(lb1, f"cluster config put {checkout} --yes")
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+async def test_a_removal_fails_beside_a_node_with_lowered_routes(mock_cluster, tmp_path, is_drained):
+    cluster, lb1, lb2 = await with_shared_file(mock_cluster, tmp_path)
     if is_drained:
         await ctl(lb2, "drain --node --wait 1m")
     await lb2.stop()
