@@ -40,7 +40,8 @@ from keepalive_py.system.conditions import Condition, unwritten
 from keepalive_py.system.gc_control import gc_frozen_after, map_large_blocks
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
-from keepalive_py.system.subprocesses import reset_signals, restore_locale_variable
+from keepalive_py.system.spawner import restore_locale_variable
+from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.system.tasks import LookupLoop
 
@@ -130,7 +131,7 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     # remaining objects from later collections.
     gc.collect()
     gc.freeze()
-    with gc_frozen_after():
+    with gc_frozen_after(is_start=True):
         if upgrade.IS_SUCCESSOR:
             loaded = load_at_start(options, is_upgrade=True)
         else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from typing import ClassVar
 
 from keepalive_py.component import Component
@@ -36,10 +36,13 @@ class ProcessSettings(Component):
         self.process = process
         self._hold_checkers_pid = hold_checkers_pid
         self._on_running = on_running
+        # It gets the settings that scripts inherit.
+        self.on_applied: Callable[[Hashable], None] = lambda settings: None
 
     async def prepare(self, config: Config) -> None:
         if self.process is not None:
             self.process.apply(config.global_defs)
+            self.on_applied((self.process.umask, config.global_defs.checker_cpu_affinity))
         if has_checkers(config):
             self._hold_checkers_pid()
 

@@ -92,7 +92,7 @@ async def try_checks(
     )
     engine.ssl_files = config.ssl
     engine.hides_arguments = False  # the caller can read the files
-    engine.launcher.output = output
+    engine.launcher.spawners.output = output
     engine.attach(asyncio.get_running_loop())
     workers = Workers(engine, shows_output=True)  # the processes that run PYTHON_CHECK
     slots: defaultdict[object, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_PER_ADDRESS))

@@ -16,9 +16,8 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.scripts import LaunchFailed
 from keepalive_py.notify.security import ScriptPolicy, follow_link, vet_unattended
 from keepalive_py.probing import Credentials, Engine
-from keepalive_py.probing.children import Launcher, Outcome
+from keepalive_py.probing.children import Launcher, Outcome, ScriptHeldUp
 from keepalive_py.probing.errno_map import LocalProbeError
-from keepalive_py.probing.late_start import LateStart, ScriptDiskStalled
 from keepalive_py.system import log
 
 NO_TIMEOUT = 10 * 365 * 86400.0  # seconds; notify scripts may run for any time
@@ -60,7 +59,7 @@ class NotifyLauncher:
     """
 
     def __init__(self, engine: Engine, resolve: ScriptCredentials) -> None:
-        self.launcher = Launcher(engine.reactor, resolve)
+        self.launcher = Launcher(engine.reactor, resolve, engine.launcher.spawners)
         for launcher in (self.launcher, engine.launcher):
             launcher.follow_link = lambda script: follow_link(script, resolve.policy)
 
@@ -76,7 +75,7 @@ class ScriptRun:
 
     A script may be a list of commands (`a; b`). They run one after the other, even after a failure, as in a
     shell. Failures are logged, and `failure` is the result of the last command. If the first command cannot
-    be launched, the constructor raises what `Launcher.launch` raises.
+    be launched, the constructor raises ProbeFailed or LocalProbeError.
     """
 
     def __init__(self, launcher: Launcher, script: Script, ended: Callable[[], None]) -> None:
@@ -91,10 +90,11 @@ class ScriptRun:
     @property
     def is_starting(self) -> bool:
         """Whether the process does not exist yet, because the script's file system is slow."""
-        return isinstance(self._child, LateStart) and self._child.is_starting
+        return self._child.is_starting
 
     def _start(self, script: Script) -> None:
-        self._child = self._launcher.launch(script, NO_TIMEOUT, partial(self._on_exit, script))
+        self._child = self._launcher.start(script, NO_TIMEOUT, partial(self._on_exit, script))
+        self._child.wait_started()  # so that the next script can follow at once, and in order
 
     def kill(self, number: signal.Signals) -> None:
         self._is_killed = True
@@ -104,7 +104,7 @@ class ScriptRun:
         """Record how a command has ended, and start the next one. If none is left, call `ended`."""
         if not self._is_killed:
             self.failure = log_failure(script, outcome)
-        if isinstance(outcome, ScriptDiskStalled):
+        if isinstance(outcome, ScriptHeldUp):
             self.was_held_up = True
             self._next_commands.clear()
         while self._next_commands and not self._is_killed:

@@ -1,4 +1,4 @@
-"""Start the child processes of the daemon: every script and every program is started here.
+"""Start the child processes of the daemon: every program, and the spawners of scripts, are started here.
 
 A child gets its arguments as they are, /dev/null as standard input, no descriptor above 2, a process group of
 its own, default signal handlers, and one of two environments: `script_environment` for the commands of the
@@ -18,8 +18,10 @@ from asyncio.subprocess import DEVNULL, PIPE
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from keepalive_py.system.spawner import execute
+
 __all__ = [
-    "INHERITED_NICE", "CommandResult", "Process", "reset_signals", "restore_locale_variable", "run",
+    "INHERITED_NICE", "CommandResult", "Process", "reset_signals", "run",
     "run_blocking", "script_environment", "start", "start_python", "tool_environment",
 ]  # fmt: skip
 
@@ -27,7 +29,6 @@ __all__ = [
 PACKAGE_PARENT: Final = os.path.realpath(__file__).rsplit("/", 3)[0] or "/"
 MAX_OUTPUT: Final = 1 << 24  # bytes of each stream
 KILL_TIMEOUT: Final = 1.0  # seconds; a process in an uninterruptible system call does not end
-SHELL: Final = "/bin/sh"
 INHERITED_NICE: Final = os.getpriority(os.PRIO_PROCESS, 0)  # before `checker_priority` changes it
 
 # keepalived removes the first three. The others belong to the daemon's own relation with systemd: with them a
@@ -67,19 +68,6 @@ def script_environment(environment: Mapping[str, str] | None = None) -> dict[str
     return {name: value for name, value in inherited.items() if name not in WITHHELD_FROM_SCRIPTS}
 
 
-def restore_locale_variable() -> None:
-    """Take back the LC_CTYPE that Python sets for itself in the C locale (PEP 538).
-
-    With it, grep and other programs in a script would read their input as UTF-8, and not as bytes.
-    """
-    with contextlib.suppress(OSError), open("/proc/self/environ", "rb") as file:
-        inherited = dict(entry.partition(b"=")[::2] for entry in file.read().split(b"\0"))
-        if b"LC_CTYPE" in inherited:
-            os.environb[b"LC_CTYPE"] = inherited[b"LC_CTYPE"]
-        else:
-            os.environ.pop("LC_CTYPE", None)
-
-
 def tool_environment() -> dict[str, str]:
     """Return the environment of system programs, which print English texts that we can parse."""
     passed = {name: os.environ[name] for name in PASSED_TO_TOOLS if name in os.environ}
@@ -97,32 +85,20 @@ def start(
     extra_groups: Iterable[int] | None = None,
     nice: int = INHERITED_NICE,
     output: int = DEVNULL,
+    pass_fds: Sequence[int] = (),
 ) -> Process:
-    """Start a script. It keeps the daemon's working directory and umask, as with keepalived.
+    """Start a script or a spawner. It keeps the daemon's working directory and umask, as with keepalived.
 
-    What it prints goes to the descriptor `output`.
-
-    The file `argv[0]` is executed, and gets `name`, if there is one, as its own name. Programs such as pidof,
-    busybox and the Python of a virtual environment are links, and act by that name.
+    What it prints goes to the descriptor `output`. `name` is that of `spawner.execute`.
 
     Without `user`, Python uses vfork(2), which takes 0.2 ms. With `user` it has to fork, which copies the
-    page tables. Raises OSError if the script cannot be executed.
+    page tables. Raises OSError if the file cannot be executed.
     """
-
-    def popen(words: Sequence[str], executable: str) -> Process:
-        return subprocess.Popen(
-            words, executable=executable, env=environment, stdout=output, stderr=output, user=user,
-            group=group, extra_groups=extra_groups, **CLEAN,
-        )  # fmt: skip
-
     with _thread_at_nice(nice):
-        try:
-            return popen((name or argv[0], *argv[1:]), executable=argv[0])
-        except OSError as error:
-            if error.errno != errno.ENOEXEC:
-                raise
-        # A file without a `#!` line is run by the shell, as by execvp(3) and keepalived.
-        return popen((SHELL, *argv), executable=SHELL)
+        return execute(
+            argv, name, env=environment, stdout=output, stderr=output, user=user, group=group,
+            extra_groups=extra_groups, pass_fds=pass_fds, **CLEAN,
+        )  # fmt: skip
 
 
 @contextlib.contextmanager

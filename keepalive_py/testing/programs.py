@@ -22,7 +22,6 @@ from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.probing.children import Launcher, OnExit, Started
 from keepalive_py.probing.jobs import Report
 from keepalive_py.probing.reactor import Reactor
-from keepalive_py.system.subprocesses import Process
 from keepalive_py.testing.sandbox import inside
 from keepalive_py.testing.spellings import unknown
 from keepalive_py.vrrp.trackers.processes import NAME_LENGTH
@@ -199,7 +198,8 @@ class SimulatedLauncher(Launcher):
 
     def launch(self, script: Script, timeout: float, on_exit: OnExit) -> Started:
         if self._programs.is_allowed(script):
-            return super().launch(script, timeout, on_exit)
+            with inside(None):  # the sandbox would refuse to run a program
+                return super().launch(script, timeout, on_exit)
         name = self._programs.tracked_as(script)
         if name is None:
             self._record(shlex.join(script.argv))
@@ -208,7 +208,9 @@ class SimulatedLauncher(Launcher):
             return SimulatedRun(lambda: on_exit(Exit(signal=signal.SIGTERM, timed_out=True)), timeout)
         return SimulatedRun(lambda: on_exit(Exit(status=status)))
 
-    def _start(self, script: Script) -> Process:
-        """Start an allowed script outside the sandbox, which would refuse to run a program."""
+    def prepare(self, script: Script) -> None:
+        """Do nothing: notify scripts are only recorded."""
+
+    def send_signal(self, pid: int, number: signal.Signals) -> None:
         with inside(None):
-            return super()._start(script)
+            super().send_signal(pid, number)

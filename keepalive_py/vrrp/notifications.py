@@ -184,7 +184,10 @@ def scripts_for(block: StateKeywords, kind: str, name: str, state: str, priority
 
 
 def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
-    """Return what the VRRP process needs to run the notify scripts itself if this process hangs."""
+    """Return what the VRRP process needs to run the notify scripts itself if this process hangs.
+
+    It also starts their spawners, so that a failover does not wait for one.
+    """
     blocks: dict[tuple[str, str], StateKeywords] = {
         **{("INSTANCE", name): block for name, block in config.vrrp_instances.items()},
         **{("GROUP", name): block for name, block in config.vrrp_groups.items()},
@@ -196,6 +199,7 @@ def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
             if script is not None:
                 with contextlib.suppress(LocalProbeError):  # a script whose account is missing never runs
                     user = launcher.credentials_of(script)
+                    launcher.prepare(script)
                     credentials = () if user is None else (user.uid, user.gid, user.groups)
                     command = messages.Command(script.argv, script.link, *credentials)
                     commands.setdefault(key, {})[state] = command

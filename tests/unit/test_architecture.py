@@ -150,6 +150,7 @@ STARTERS = {
 }  # fmt: skip
 STARTING_MODULES = {"multiprocessing", "pty"}
 MAY_START = {
+    "system/spawner.py": "is the process that starts scripts",
     "system/subprocesses.py": "starts every child of the daemon",
     "system/background.py": "forks into the background",
     "system/forked.py": "forks a worker",
@@ -221,6 +222,7 @@ def test_every_test_module_has_a_name_of_its_own() -> None:
     assert [name for name, count in names.items() if count > 1] == []
 
 
+MAY_WRITE = {"system/atomic_write.py", "system/spawner.py"}  # the latter runs without this package
 WRITERS = {
     "lab",
     "testing",
@@ -263,7 +265,7 @@ def test_the_rule_for_writing_finds(text: str) -> None:
 @pytest.mark.sampled
 @pytest.mark.parametrize(
     "path",
-    [p for p in MODULES if room(p) not in WRITERS and p != PACKAGE / "system/atomic_write.py"],
+    [p for p in MODULES if room(p) not in WRITERS and str(p.relative_to(PACKAGE)) not in MAY_WRITE],
     ids=lambda path: str(path.relative_to(PACKAGE)),
 )
 def test_files_are_opened_for_writing_in_one_module(path: Path) -> None:

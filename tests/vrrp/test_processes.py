@@ -222,7 +222,7 @@ def test_bfd_sessions_continue_from_and_to_the_last_release(pair, tmp_path):
         installed.symlink_to(source)
         upgrade_in_place(pair.a)
     assert pair.a.daemon.lines().count(f"Starting Keepalive_py v{LAST_VERSION}") == 1
-    wait(lambda: len(list(children(pair.a.daemon.pid))) == 2)  # VRRP and BFD
+    wait(lambda: len(list(children(pair.a.daemon.pid))) == 3)  # VRRP, BFD and the spawner
     assert changes(pair) == before
     pair.a.daemon.stop()
     pair.wait("STOP", "FAULT")
@@ -333,7 +333,7 @@ def test_as_first_process_of_a_container_with_a_full_run_and_read_only_sysctls(p
     assert "Cannot write /run/keepalived.pid" in node.daemon.log.read_text()
     (node.directory / "check").write_text("")
     (first,) = children(node.daemon.pid)
-    wait(lambda: len(list(children(first))) == 1)  # the VRRP process
+    wait(lambda: len(list(children(first))) == 2)  # the VRRP process and the spawner
 
 
 def test_an_upgrade_to_a_program_that_cannot_take_over_is_refused(pair, tmp_path):

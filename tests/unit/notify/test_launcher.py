@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 import structlog
+from slow_scripts import slow_to_start
+from until import until
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.schema.value_types import Script
@@ -17,7 +19,7 @@ from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
 from keepalive_py.notify.script_failures import ScriptFailures
 from keepalive_py.notify.scripts import LaunchFailed, NotifyScripts
 from keepalive_py.notify.security import ScriptPolicy, daemon_account
-from keepalive_py.probing import Engine, children
+from keepalive_py.probing import Engine
 from keepalive_py.system import disk, log
 
 OURS = ScriptPolicy(daemon_account())
@@ -64,32 +66,24 @@ async def test_a_script_that_does_not_end_is_ended(engine: Engine, tmp_path: Pat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stalls", [False, True])
-async def test_scripts_start_once_and_in_order_on_a_slow_disk(engine: Engine, monkeypatch, stalls) -> None:
-    started = []
-    start = children.start
-
-    def record(argv, environment, **options):
-        started.append(argv[0])
-        return start(argv, environment, **options)
-
-    monkeypatch.setattr(children, "start", record)
-    monkeypatch.setattr("keepalive_py.notify.scripts.HELD_UP_RETRY", 0.01, raising=False)
+async def test_scripts_start_once_and_in_order_on_a_slow_disk(engine, tmp_path, monkeypatch, stalls):
+    slow = slow_to_start(tmp_path, monkeypatch)
     runner = NotifyScripts(NotifyLauncher(engine, ScriptCredentials(OURS)).launch)
     answers = threading.Event()
-    hanging = disk.start("/bin/true", lambda: answers.wait(30))
-    runner.run(Script(("/bin/true",), "down"))
-    runner.run(shell("true"))
+    disk.start(slow.argv[0], lambda: answers.wait(30))
+    runner.run(slow)
+    runner.run(shell(f"echo next >> {tmp_path}/runs"))
     if stalls:
-        hanging.age = disk.STALL_TIME
-        async with asyncio.timeout(30):
-            while 1 in runner.running:  # noqa: ASYNC110 (the first attempt has no event)
-                await asyncio.sleep(0.01)
+        await until(lambda: 1 not in runner.running)
+    assert not (tmp_path / "runs").exists()
     answers.set()
+    (tmp_path / "go").touch()
     await runner.finish(30.0)
-    assert started == ["/bin/true", "/bin/sh"]
+    assert sorted((tmp_path / "runs").read_text().split()) == ["next", "slow"]
 
 
-async def test_a_script_that_cannot_start_says_why(engine: Engine) -> None:
+async def test_a_script_that_cannot_start_says_why(engine: Engine, monkeypatch) -> None:
+    monkeypatch.setattr(disk, "BRIEF_WAIT", 30.0)  # a later answer would come as the end of the run
     launcher = NotifyLauncher(engine, ScriptCredentials(OURS))
     with pytest.raises(LaunchFailed, match="No such file"):
         launcher.launch(Script(argv=("/nonexistent/x",), command="x"), lambda: None)

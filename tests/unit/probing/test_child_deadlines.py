@@ -8,7 +8,6 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.operations import ProbeFailed
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.probing import Engine
-from keepalive_py.probing.children import Child
 
 SLEEP = Script(("/bin/sleep", "100"), "/bin/sleep 100")
 
@@ -20,7 +19,7 @@ async def test_a_child_that_hangs_times_out(can_be_killed, monkeypatch):
     engine.attach(asyncio.get_running_loop())
     if not can_be_killed:
         engine.launcher.kill_sequence = (0.01,)
-        monkeypatch.setattr(Child, "kill", lambda child, number: None)
+        monkeypatch.setattr(engine.launcher, "send_signal", lambda pid, number: None)
     engine.launcher.launch(SLEEP, 0.05, outcomes.put_nowait)
     assert (await asyncio.wait_for(outcomes.get(), 30)).timed_out
     if not can_be_killed:

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import signal
-import subprocess
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -19,15 +16,8 @@ from until import until
 from keepalive_py.checkers.operations import Exit, Probe, Run
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown
-from keepalive_py.probing import Credentials, child_end, children
+from keepalive_py.probing import Credentials
 from keepalive_py.system.subprocesses import script_environment
-
-
-@pytest.fixture(params=["pidfd", "thread"], autouse=True)
-def end_of_children(request: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run each test also as on a kernel before 5.3."""
-    if request.param == "thread":
-        monkeypatch.setattr(child_end, "has_pidfd", lambda: False)
 
 
 def script(path: Path, text: str) -> Script:
@@ -103,13 +93,9 @@ async def test_an_unknown_user_is_our_own_trouble(real: Any) -> None:
 needs_root = pytest.mark.needs(*OTHER_USERS)
 
 
-@pytest.fixture(params=["chroot", "fork"])
-def other_user(request: Any, real: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """An engine whose children run as somebody else, in both ways there are."""
-    if request.param == "fork":
-        monkeypatch.setattr(children, "coreutils_chroot", lambda: None)
-    elif children.coreutils_chroot() is None:
-        pytest.skip("no chroot(1) of coreutils")
+@pytest.fixture
+def other_user(real: Any, tmp_path: Path) -> Any:
+    """An engine whose children run as somebody else."""
     open_to_all(tmp_path)
     real.engine.launcher._resolve = lambda _: Credentials(65534, 65534, (65534, 4242))
     return real
@@ -190,39 +176,6 @@ async def test_another_user_s_program_is_the_checked_file_under_the_name_of_its_
 
     assert await other_user.run(running(command)) == Passed("0 None False")
     assert (tmp_path / "out").read_text().startswith(f"{command.link}\0")
-
-
-@needs_root
-@pytest.mark.parametrize(
-    ("credentials", "mode", "is_by_link"),
-    [
-        (Credentials(65534, 65534), 0o755, True),
-        (Credentials(65534, 0), 0o755, False),
-        (Credentials(65534, 65534, (0,)), 0o755, False),
-        (Credentials(0, 65534), 0o755, False),
-        (Credentials(65534, 65534), 0o4755, False),
-        (Credentials(65534, 65534), 0o2755, False),
-    ],
-)
-def test_only_a_program_without_rights_of_root_is_executed_through_its_link(
-    tmp_path: Path, credentials: Credentials, mode: int, is_by_link: bool
-) -> None:
-    open_to_all(tmp_path)
-    program = shutil.copy("/bin/true", tmp_path)
-    os.chmod(program, mode)
-    command = linked_shell(tmp_path, program)
-
-    assert children._path_for_wrapper(command, credentials) == (command.link if is_by_link else "")
-
-
-@pytest.mark.slow
-@needs_root
-def test_without_the_capability_for_chroot_the_user_is_changed_after_a_fork() -> None:
-    """Such as in a systemd unit whose CapabilityBoundingSet leaves it out."""
-    program = "from keepalive_py.probing.children import coreutils_chroot; print(coreutils_chroot())"
-    without = ["setpriv", "--bounding-set=-sys_chroot", "--inh-caps=-sys_chroot"]
-    done = subprocess.run([*without, sys.executable, "-c", program], capture_output=True, timeout=60)
-    assert done.stdout == b"None\n", done.stderr
 
 
 async def test_a_child_has_its_own_group_and_none_of_our_descriptors(real: Any, tmp_path: Path) -> None:
@@ -306,22 +259,18 @@ async def test_close_kills_who_does_not_obey(real: Any, tmp_path: Path) -> None:
     asking.cancel()
     await asyncio.sleep(0.05)
     (child,) = real.engine.launcher.running
-    child.expire(real.engine.clock())
+    child.send_next_signal()
     await until(lambda: not real.engine.launcher.running)
 
     assert not real.engine.launcher.running
 
 
-async def test_a_lost_exit_status_is_not_a_success(real: Any) -> None:
-    """With SIGCHLD ignored the kernel keeps no exit status."""
+async def test_the_exit_status_is_known_although_the_caller_ignores_sigchld(real: Any) -> None:
     before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
-        verdict = await real.run(running(Script(("/bin/true",), "true")))
+        assert await real.run(running(Script(("/bin/false",), "false"))) == Passed("1 None False")
     finally:
         signal.signal(signal.SIGCHLD, before)
-
-    assert isinstance(verdict, Unknown)
-    assert verdict.reason is Reason.LOCAL_ERROR
 
 
 @needs_root

@@ -8,6 +8,7 @@ from contextlib import suppress
 from dataclasses import replace
 from itertools import pairwise
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -260,15 +261,16 @@ def test_remove_twice_is_harmless(virtual: Virtual) -> None:
 
 @pytest.mark.slow
 def test_children_are_started_a_few_at_a_time(virtual: Virtual) -> None:
-    """Starting one stops the loop for a while: other probes get their turn in between."""
+    """A spawner may take the processor at once: other probes get their turn in between."""
     v = virtual()
+    v.engine.launcher.launch = Mock(side_effect=ProbeFailed(Reason.FAULT, "it is missing"))
     for number in range(50):
         script = Script(("/nonexistent", str(number)), "x")
         v.engine.add(MiscCheck(script=script), v.report("child"), first_in=0.0)
     v.listen("other", instant, first_in=0.0)
     v.engine.run_once()
 
-    assert 0 < len(v.times("child")) <= 5
+    assert 0 < len(v.times("child")) < 50
     v.loop.run(1.0)
     assert len(v.times("child")) == 50
 

@@ -1,18 +1,10 @@
 """A pause, a stalled disk or a lack of memory on this node is not blamed on a server."""
 
-import asyncio
-import threading
-
 import pytest
 
-from keepalive_py.checkers import REGISTRY
-from keepalive_py.checkers.operations import Exit, Run
+from keepalive_py.checkers.operations import Run
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown
-from keepalive_py.probing import Engine, children
-from keepalive_py.probing.errno_map import LocalProbeError
-from keepalive_py.probing.late_start import ScriptDiskStalled
-from keepalive_py.system import disk
 
 TRUE = Script(("/bin/true",), "/bin/true")
 TIMEOUT = Failed(Reason.TIMEOUT, "")
@@ -108,43 +100,3 @@ def test_a_check_runs_again_after_any_exception(virtual, monkeypatch, where):
     rig.loop.run(2.5)
     assert rig.verdicts() == [Unknown(Reason.BUG, "MemoryError: ")] * 3
     assert rig.engine.statistics.in_flight == rig.engine.reactor.timed_runs == 0
-
-
-@pytest.fixture
-async def engine():
-    made = Engine(registry=REGISTRY, on_error=pytest.fail)
-    made.attach(asyncio.get_running_loop())
-    yield made
-    await made.close()
-
-
-async def test_a_start_without_memory_is_an_error_of_this_node(engine, monkeypatch):
-    def start(*_, **__):
-        raise MemoryError
-
-    monkeypatch.setattr(children, "start", start)
-    outcomes = asyncio.Queue()
-    try:
-        engine.launcher.launch(TRUE, 5.0, outcomes.put_nowait)
-    except LocalProbeError as error:
-        outcomes.put_nowait(error)
-    assert isinstance(await asyncio.wait_for(outcomes.get(), 30), LocalProbeError)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("stalls", [False, True])
-async def test_a_script_on_a_slow_disk_starts_late_or_has_no_result(engine, stalls, tmp_path):
-    answers = threading.Event()
-    outcomes = asyncio.Queue()
-    script = Script(("/bin/touch", str(tmp_path / "ran")), "touch")
-    hanging = disk.start("/bin/touch", lambda: answers.wait(30))
-    engine.launcher.launch(script, 30.0, outcomes.put_nowait)
-    if stalls:
-        hanging.age = disk.STALL_TIME
-    else:
-        answers.set()
-    outcome = await asyncio.wait_for(outcomes.get(), 30)
-    answers.set()
-    await disk.start("/bin/touch", lambda: None).result_whenever()
-    assert isinstance(outcome, ScriptDiskStalled) if stalls else outcome == Exit(status=0)
-    assert (tmp_path / "ran").exists() != stalls

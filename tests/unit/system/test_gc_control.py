@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from keepalive_py.system.gc_control import THAW_GROWTH, gc_frozen_after
+from keepalive_py.system.gc_control import THAW_GROWTH, count_growth_from_here, gc_frozen_after
 
 
 class Request:
@@ -42,6 +42,21 @@ def test_what_was_under_way_at_a_reload_is_freed_once_the_process_has_grown() ->
     growth = [[] for _ in range(int(sys.getallocatedblocks() * 2 * (THAW_GROWTH - 1)))]
     with gc_frozen_after():
         assert seen() is None
+    del growth
+
+
+@pytest.mark.slow
+def test_neither_the_start_nor_the_first_reload_walks_over_what_is_frozen():
+    frozen = Request()
+    seen = weakref.ref(frozen)
+    gc.freeze()
+    del frozen
+    growth = [[] for _ in range(int(sys.getallocatedblocks() * 2 * (THAW_GROWTH - 1)))]
+    with gc_frozen_after(is_start=True):
+        pass
+    count_growth_from_here()
+    with gc_frozen_after():
+        assert seen() is not None
     del growth
 
 

@@ -122,6 +122,7 @@ def test_no_new_module_has_a_way_that_python_does_not_audit():
         "system/succession.py", "system/tasks.py", "control/http/unix_socket.py", "python_checks/worker.py",
         "system/disk.py", "system/log_handlers.py", "system/threads.py",
         "system/subprocesses.py",  # it sets the niceness of its own thread
+        "system/spawner.py",  # a process of its own, which only the scripts that the test allows get
     }  # fmt: skip
 
 

@@ -1,0 +1,178 @@
+"""The processes that start scripts: what scripts see of them, and what happens when one fails."""
+
+import asyncio
+import os
+import signal
+import threading
+from pathlib import Path
+
+import pytest
+from lab.needs import OTHER_USERS
+from slow_scripts import slow_to_start
+from until import until
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers.operations import Exit
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.probing import Credentials, Engine, children
+from keepalive_py.probing.children import ScriptHeldUp
+from keepalive_py.probing.errno_map import LocalProbeError
+from keepalive_py.system import disk, subprocesses
+
+pytestmark = pytest.mark.slow
+
+NOBODY = Credentials(65534, 65534, (65534, 4242))
+SUCCESS = Exit(status=0)
+# What a process has, apart from its pids and its use of memory.
+SURROUNDINGS = """
+grep -E '^(Umask|Uid|Gid|Groups|SigBlk|SigIgn|Cap|NoNewPrivs|Cpus_allowed:)' /proc/self/status
+cat /proc/$$/limits; nice; pwd; ls /proc/$$/fd; tr '\\0' '\\n' </proc/$$/environ | sort
+test "$(cut -d' ' -f5 /proc/$$/stat)" = $$ && echo leads its group
+"""
+
+
+@pytest.fixture
+async def launcher():
+    engine = Engine(registry=REGISTRY, on_error=pytest.fail)
+    engine.attach(asyncio.get_running_loop())
+    yield engine.launcher
+    for child in list(engine.launcher.running):
+        child.cancel()
+    await engine.close()
+
+
+def shell(text):
+    return Script(("/bin/sh", "-c", text), "sh")
+
+
+def start(launcher, script, timeout=30.0):
+    outcome = asyncio.get_running_loop().create_future()
+    launcher.launch(script, timeout, outcome.set_result)
+    return asyncio.ensure_future(asyncio.wait_for(outcome, 30))
+
+
+async def number_in(file):
+    await until(lambda: file.exists() and file.read_text().endswith("\n"))
+    return int(file.read_text())
+
+
+async def spawner_pid(launcher, directory):
+    assert await start(launcher, shell(f"echo $PPID > {directory}/parent")) == SUCCESS
+    return await number_in(directory / "parent")
+
+
+def has_ended(pid):
+    return children._has_ended(pid)
+
+
+@pytest.mark.parametrize("user", [None, pytest.param(NOBODY, marks=pytest.mark.needs(*OTHER_USERS))])
+async def test_a_script_sees_what_a_child_of_the_daemon_would_see(user, tmp_path, monkeypatch):
+    for name in [name for name in os.environ if name.startswith(("LC_", "LANG"))]:
+        monkeypatch.delenv(name)  # Python then adds LC_CTYPE for itself
+    script = Script(("/bin/sh", "-c", SURROUNDINGS), "sh", environment=(("SERVER", "web 1"),))
+    account = {"user": user.uid, "group": user.gid, "extra_groups": user.groups} if user else {}
+    with (tmp_path / "direct").open("w") as direct, (tmp_path / "spawned").open("w") as spawned:
+        environment = subprocesses.script_environment() | dict(script.environment)
+        subprocesses.start(script.argv, environment, output=direct.fileno(), **account).wait()
+        engine = Engine(registry=REGISTRY, on_error=pytest.fail, resolve=lambda _: user)
+        engine.attach(asyncio.get_running_loop())
+        engine.launcher.spawners.output = spawned.fileno()
+        assert await start(engine.launcher, script) == SUCCESS
+        await engine.close()
+    assert "leads its group" in (tmp_path / "direct").read_text()
+    assert (tmp_path / "spawned").read_text() == (tmp_path / "direct").read_text()
+
+
+async def test_new_settings_reach_new_scripts_and_leave_running_ones(launcher, tmp_path):
+    first = await spawner_pid(launcher, tmp_path)
+    running = start(launcher, shell(f"until test -e {tmp_path}/go; do sleep 0.02; done; exit 3"))
+    umask = os.umask(0o135)
+    try:
+        launcher.spawners.follow("another umask")
+        assert await start(launcher, shell('test "$(umask)" = 0135')) == SUCCESS
+    finally:
+        os.umask(umask)
+    (tmp_path / "go").touch()
+    assert await running == Exit(status=3)
+    assert has_ended(first)
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+async def test_a_spawner_that_a_script_ends_is_replaced_and_leaves_results_unknown(launcher, number):
+    outcome = await start(launcher, shell(f"kill -{number} $PPID; exit 1"), timeout=0.5)
+    assert isinstance(outcome, LocalProbeError)
+    assert await start(launcher, shell("exit 2")) == Exit(status=2)
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+async def test_an_idle_spawner_that_was_ended_costs_no_script(launcher, tmp_path, number):
+    pid = await spawner_pid(launcher, tmp_path)
+    os.kill(pid, number)
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)  # noqa: ASYNC222
+    assert await start(launcher, shell("true")) == SUCCESS
+
+
+async def test_a_script_without_its_spawner_still_times_out(launcher, tmp_path):
+    outcome = start(
+        launcher, shell(f"echo $$ > {tmp_path}/pid; kill -KILL $PPID; exec sleep 60"), timeout=0.5
+    )
+    pid = await number_in(tmp_path / "pid")
+    assert isinstance(await outcome, LocalProbeError)
+    assert has_ended(pid)
+
+
+async def test_signals_that_are_meant_for_the_daemon_do_no_harm(launcher):
+    text = "for name in HUP INT TERM USR1 USR2; do kill -$name $PPID; done; exit 4"
+    assert await start(launcher, shell(text)) == Exit(status=4)
+
+
+async def test_a_script_outlives_its_spawner(launcher, tmp_path):
+    launcher.launch(shell(f"echo $$ > {tmp_path}/pid; exec sleep 60"), 60, lambda outcome: None)
+    pid = await number_in(tmp_path / "pid")
+    launcher.spawners.close()
+    assert not has_ended(pid)
+
+
+async def test_a_spawner_needs_no_file_of_this_package(launcher, tmp_path):
+    command_line = Path(f"/proc/{await spawner_pid(launcher, tmp_path)}/cmdline").read_text()  # noqa: ASYNC240
+    assert "spawner" not in command_line
+    assert "-IS" in command_line
+
+
+async def test_many_scripts_run_at_once(launcher, tmp_path):
+    text = f"echo >> {tmp_path}/count; until test $(wc -l < {tmp_path}/count) = 30; do sleep 0.1; done"
+    assert await asyncio.gather(*(start(launcher, shell(text)) for _ in range(30))) == [SUCCESS] * 30
+
+
+@pytest.fixture
+def slow_script(tmp_path, monkeypatch):
+    return slow_to_start(tmp_path, monkeypatch)
+
+
+async def test_a_script_on_a_slow_disk_starts_late_and_delays_no_other(launcher, slow_script, tmp_path):
+    late = start(launcher, slow_script, timeout=1.0)
+    assert await start(launcher, shell("sleep 1.2")) == SUCCESS  # the timeout has not begun yet
+    (tmp_path / "go").touch()
+    assert await late == SUCCESS
+
+
+async def test_a_script_on_a_stalled_disk_has_no_result_and_never_starts(launcher, slow_script, tmp_path):
+    answers = threading.Event()
+    disk.start(slow_script.argv[0], lambda: answers.wait(30))
+    try:
+        for _ in range(3):
+            assert isinstance(await start(launcher, slow_script), ScriptHeldUp)
+        assert len(launcher.running) == 1  # only the first has reached the spawner
+        assert await start(launcher, shell("true")) == SUCCESS
+    finally:
+        answers.set()
+    (tmp_path / "go").touch()
+    await until(lambda: not launcher.running)
+    assert not (tmp_path / "runs").exists()
+    await disk.start(slow_script.argv[0], lambda: None).result_whenever()
+    assert await start(launcher, slow_script) == SUCCESS
+
+
+async def test_a_spawner_that_cannot_start_is_named(launcher, monkeypatch):
+    monkeypatch.setattr("sys.executable", "/no/such/python")
+    assert "/no/such/python: No such file" in str(await start(launcher, shell("true")))
