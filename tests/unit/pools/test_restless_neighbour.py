@@ -9,7 +9,7 @@ import random
 
 import pytest
 
-from keepalive_py.daemon.overrides import requests
+from keepalive_py.daemon.overrides import outcome
 
 HISTORIES = range(int(os.environ.get("KEEPALIVE_HISTORIES", "3")))
 TURNS = 40
@@ -100,7 +100,7 @@ async def test_other_services_have_the_same_history_beside_a_restless_neighbour(
     mock_daemon, monkeypatch, seed
 ):
     # `enable` must not wait for the server's check, or the two histories would have different clocks.
-    monkeypatch.setattr(requests, "RETURN_TIMEOUT", 0)
+    monkeypatch.setattr(outcome, "RETURN_TIMEOUT", 0)
     calm = await play(mock_daemon, seed, rest)
     assert calm[-1]["192.0.2.2"] == "announced"
     assert await play(mock_daemon, seed, stir) == calm
