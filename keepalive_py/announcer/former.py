@@ -21,7 +21,7 @@ from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
-from keepalive_py.system import log, upgrade
+from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 
 __all__ = ["FormerAddresses"]
@@ -48,7 +48,10 @@ class FormerAddresses:
         find_directory: Callable[[], Awaitable[str]],
         is_complete: Callable[[], bool],
         open_kernel: OpenKernel,
+        *,
+        is_upgrade: bool,
     ) -> None:
+        self.is_upgrade = is_upgrade
         self._find_directory = find_directory
         self._is_complete = is_complete
         self._open_kernel = open_kernel
@@ -60,7 +63,7 @@ class FormerAddresses:
             left = LeftAddresses(directory, self._open_kernel)
             with log.guard("the search for former VIPs"):
                 self._left = left if await asyncio.to_thread(left.exist) else None
-        if self._left is not None and (upgrade.IS_SUCCESSOR or not self._is_complete()):
+        if self._left is not None and (self.is_upgrade or not self._is_complete()):
             log.condition(STILL_THERE.kind, str(STILL_THERE))
 
     async def remove(self, config: Config) -> None:

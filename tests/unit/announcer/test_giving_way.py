@@ -183,8 +183,7 @@ async def test_incomplete_files_leave_the_addresses_until_a_reload(mock_daemon, 
 async def test_an_upgrade_in_place_only_reports_them(mock_daemon, monkeypatch):
     lb = await mock_daemon(ANNOUNCER + service())
     assert await interface(lb) == "kavip"
-    for module in ("component", "former"):
-        monkeypatch.setattr(f"keepalive_py.announcer.{module}.upgrade", SimpleNamespace(IS_SUCCESSOR=True))
+    monkeypatch.setattr("keepalive_py.daemon.assembly.upgrade", SimpleNamespace(IS_SUCCESSOR=True))
     await restart_with(lb, service())
     assert (await interface(lb), "announcer_off" in await kinds(lb)) == ("kavip", True)
 
