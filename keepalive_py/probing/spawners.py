@@ -148,7 +148,8 @@ class Spawner:
         message = marshal.dumps(fields, MARSHAL_VERSION)
         if len(message) > spawner.MAX_MESSAGE:
             raise OSError(errno.E2BIG, os.strerror(errno.E2BIG))
-        self._channel.send(message)
+        with contextlib.suppress(ConnectionError):  # the next read finds the end, and tells the request
+            self._channel.send(message)
         self._requests[number] = request
         return number
 

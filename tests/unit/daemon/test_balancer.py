@@ -539,6 +539,7 @@ async def test_a_confirmation_applies_what_was_undone(start: Start, tmp_path: Pa
     await rig.runtime.backend.config_state().apply(confirm=True)  # too early: nothing was undone yet
     assert rig.runtime.life_cycle.rejected.verdict.is_undone
 
-    await rig.runtime.backend.config_state().apply(confirm=True)
+    (hold,) = rig.runtime.life_cycle.holds
+    await rig.runtime.backend.config_state().apply(confirm=True, hold=hold.word)
 
     assert rig.runtime.life_cycle.rejected is None

@@ -18,6 +18,7 @@ from keepalive_py.probing import Credentials, Engine, children
 from keepalive_py.probing.children import ScriptHeldUp
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.system import disk, subprocesses
+from keepalive_py.system.spawner import DISREGARDED
 
 pytestmark = pytest.mark.slow
 
@@ -65,6 +66,18 @@ def has_ended(pid):
     return children._has_ended(pid)
 
 
+@pytest.fixture
+def _no_ignored_signals():
+    """As in the daemon. A shell lets its background jobs ignore SIGINT."""
+    ignored = [number for number in DISREGARDED if signal.getsignal(number) is signal.SIG_IGN]
+    for number in ignored:
+        signal.signal(number, signal.SIG_DFL)
+    yield
+    for number in ignored:
+        signal.signal(number, signal.SIG_IGN)
+
+
+@pytest.mark.usefixtures("_no_ignored_signals")
 @pytest.mark.parametrize("user", [None, pytest.param(NOBODY, marks=pytest.mark.needs(*OTHER_USERS))])
 async def test_a_script_sees_what_a_child_of_the_daemon_would_see(user, tmp_path, monkeypatch):
     for name in [name for name in os.environ if name.startswith(("LC_", "LANG"))]:
@@ -113,12 +126,13 @@ async def test_an_idle_spawner_that_was_ended_costs_no_script(launcher, tmp_path
 
 
 async def test_a_script_without_its_spawner_still_times_out(launcher, tmp_path):
-    outcome = start(
-        launcher, shell(f"echo $$ > {tmp_path}/pid; kill -KILL $PPID; exec sleep 60"), timeout=0.5
-    )
-    pid = await number_in(tmp_path / "pid")
+    spawner = await spawner_pid(launcher, tmp_path)
+    outcome = start(launcher, shell("exec sleep 60"), timeout=3)
+    (child,) = launcher.running
+    await until(lambda: child.pid)
+    os.kill(spawner, signal.SIGKILL)
     assert isinstance(await outcome, LocalProbeError)
-    assert has_ended(pid)
+    assert has_ended(child.pid)
 
 
 async def test_signals_that_are_meant_for_the_daemon_do_no_harm(launcher):
