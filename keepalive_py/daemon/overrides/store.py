@@ -128,8 +128,9 @@ class OverrideStore(OrderStore[Override], Component):
         now = clocks.now()
         restored = [
             override
+            for of_target in by_target(saved.overrides).values()
             # Of equal rank the first prevails, and the file has the prevailing override last.
-            for override in reversed(saved.overrides)
+            for override in reversed(of_target)
             if override.is_active(now)
             and not (override.cluster and self._has_heard_cluster)
             and not any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
@@ -141,7 +142,7 @@ class OverrideStore(OrderStore[Override], Component):
         self.followed_ends.update(saved.followed_ends)
         self._watch(saved.hidden)
         self._note(restored)
-        for override in reversed(restored):
+        for override in restored:
             log.info(f"Override restored: {_describe(override)}", server=override.server)
         self.is_loaded = True
         return restored

@@ -66,6 +66,16 @@ async def test_a_drain_survives(mock_daemon, end, options):
     await lb.expect_service(WEB, {A: 0, B: 1})
 
 
+async def test_a_restart_keeps_the_order_of_the_overrides(mock_daemon):
+    lb = await mock_daemon(SERVICE)
+    await lb.weight(B, 3)
+    await lb.weight(A, 2)
+    await lb.stop()
+    await lb.start()
+    listed = await lb.clock.run(lb.control.get("/v1/overrides"))
+    assert [each["server"] for each in listed["overrides"]] == [B, A]
+
+
 @pytest.mark.parametrize(
     ("arguments", "keeps_table", "keeps_drain"),
     [
