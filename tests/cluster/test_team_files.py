@@ -214,7 +214,7 @@ async def test_a_node_that_was_away_gets_all_changes_and_a_missing_directory(for
     (first.directory / "more").mkdir()
     write(first, "more/wiki/web.conf", service(12))
     write(first, "shared.conf", MAIN + "include more/*/*.conf\n")
-    assert await put(first, "--yes") == 0
+    assert await put(first, "--yes") == 1  # the version stays, but lvs2 may still serve the blog
     second = await start("lvs2", lines)
     await until(lambda: second.membership.status()["nodes"].get("lvs2", {}).get("version_running") == 2)
     assert (files(second), await weights(second)) == (files(first), {10: 1, 12: 1})

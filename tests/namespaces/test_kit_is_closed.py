@@ -70,7 +70,8 @@ def effects_in(trace, own):
         call, arguments = match.groups()
         named = re.findall(r'(?:<([^>]*)>, )?"([^"]*)"', arguments)
         paths = [os.path.join(directory or own, name) for directory, name in named]
-        is_outside = any(not path.startswith((f"{own}/", "/dev/null")) and path != str(own) for path in paths)
+        harmless = (f"{own}/", "/dev/null", "/proc/self/comm")  # the last is the name of a spawner
+        is_outside = any(not path.startswith(harmless) and path != str(own) for path in paths)
         if call in ("open", "openat"):
             is_effect = is_outside and re.search("O_WRONLY|O_RDWR|O_CREAT", arguments)
         elif call == "execve":
