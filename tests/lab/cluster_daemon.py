@@ -40,10 +40,15 @@ def nothing(*_, **__):
     return ()
 
 
+class WholeFile(LineReader):
+    def skip_body(self, logical, line):
+        return False
+
+
 def outline_of(capture, **_):
     """Each file is one setting, with its text as the value."""
     texts = {path: f"{path} {text.decode()}" for path, text in capture.texts.items()}
-    return Outline((LineReader(path, Documents(texts), ReadOptions()) for path in texts), GRAMMAR)
+    return Outline((WholeFile(path, Documents(texts), ReadOptions()) for path in texts), GRAMMAR)
 
 
 @contextlib.contextmanager

@@ -24,7 +24,6 @@ A checkout is a directory that stands for /etc/keepalived, such as a clone of th
 from __future__ import annotations
 
 import dataclasses
-import json
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -33,15 +32,14 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Protocol
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.config.build import SIDE_FILE, Loaded, language, scripts_of
+from keepalive_py.config.build import SIDE_FILE, Loaded, scripts_of
 from keepalive_py.config.build import load as load_config
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
-from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
+from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.config.model import Config, GlobalDefs
-from keepalive_py.config.outline import Outline
 from keepalive_py.config.preprocess.includes import escaped
-from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
+from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.references import Reference
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.daemon.options import Options
@@ -68,7 +66,7 @@ from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, Snapsh
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem, exposure
 from keepalive_py.sources.paths import absolute_path
-from keepalive_py.sources.registered import TemplateInputs, is_pool_file
+from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake, name_of
 from keepalive_py.system import disk
 from keepalive_py.system.options import state_path
@@ -277,27 +275,6 @@ def _read_saved(
         loaded = dataclasses.replace(loaded, config=with_kept_lists(loaded.config, saved.kept_lists))
     snapshot = recorder.capture(saved.main, saved.extra, saved.inputs)
     return loaded, dataclasses.replace(snapshot, warnings=warnings, kept_lists=saved.kept_lists)
-
-
-def outline_of(capture: ConfigSnapshot, config_id: str | None, state_directory: str = "") -> Outline:
-    """Return the outline of a snapshot. It takes about as long as parsing without a cache.
-
-    With `state_directory`, an include of registered servers counts as one line, whoever has registered.
-    """
-    pools = [pattern for pattern in capture.matches if is_pool_file(pattern, state_directory)]
-    names = {pool: pool.translate(str.maketrans("*?[]", "____")) for pool in pools}
-    stand_ins = {name: b"include_of_pool " + os.fsencode(os.path.basename(name)) for name in names.values()}
-    matches = {**capture.matches, **{pool: (name,) for pool, name in names.items()}}
-    source = SnapshotSource(
-        dataclasses.replace(capture, texts={**capture.texts, **stand_ins}, matches=matches)
-    )
-    node = node_of(Options(config_id=config_id))
-    reading = ReadOptions(config_id=node, environment=dict(os.environ), directory=os.getcwd())
-    side = join(directory_of(capture.main), SIDE_FILE) if capture.extra is None else capture.extra
-    pool_texts = capture.inputs.pools.values() if capture.inputs else ()
-    registered = {f"{each['address']} {each['port']}" for text in pool_texts for each in json.loads(text)}
-    files = (LineReader(path, source, reading) for path in (capture.main, side) if path)
-    return Outline(files, language(REGISTRY).top, registered)
 
 
 def read(options: Options, known: KnownBlocks | None = None) -> Loaded:

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import cache, partial
 from operator import attrgetter
 from typing import Final
 
@@ -35,18 +35,21 @@ from keepalive_py.config.damage import (
     lost_lists,
 )
 from keepalive_py.config.fights import would_fight
+from keepalive_py.config.known_blocks import KnownBlock
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.language.source import SourceProblem, matching_paths
 from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
+from keepalive_py.config.outline import Line
 from keepalive_py.config.reasons import FINAL_KINDS, HOLD_KINDS, Reason, ReasonKind, located, reasons_of
 from keepalive_py.config.tools.diff import service_title
 from keepalive_py.config.unmatched_blocks import lost_extensions
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.absences import changes_by_absence, turned_to_multicast
 from keepalive_py.daemon.reload.host_lacks import host_lacks
-from keepalive_py.daemon.reload.loading import LoadedConfig, outline_of
+from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.reload.outlines import EditReader, outline_of
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
@@ -306,9 +309,23 @@ class _Mistakes:
 
 
 def _edit_of(options: Options, running: LoadedConfig, new: LoadedConfig) -> FileEdit:
+    @cache
+    def faulty_lines() -> dict[str, set[int]]:
+        lines: dict[str, set[int]] = {}
+        for loss in (*running.losses, *new.losses):
+            if at := loss.rendered_at or loss.subject:
+                lines.setdefault(at.file, set()).add(at.line)
+        return lines
+
+    def is_wanted(line: Line, block: KnownBlock) -> bool:
+        """A block without a mistake of its own can still clash with another, or lose its list."""
+        own_lines = range(line.span.line, line.span.line + block.text.length)
+        is_faulty = not faulty_lines().get(line.span.file, set()).isdisjoint(own_lines)
+        return is_faulty or bool(block.value.allow_list or block.value.deny_list)
+
     read = partial(outline_of, config_id=options.config_id)
-    configs = running.config or Config(), new.config or Config()
-    return FileEdit(*configs, partial(read, running.capture), partial(read, new.capture))
+    reader = EditReader(read, (running.capture, new.capture), new.known, is_wanted)
+    return FileEdit(running.config or Config(), new.config or Config(), reader.old, reader.new)
 
 
 def _is_as_for_keepalived(edit: FileEdit, new: LoadedConfig) -> bool:
