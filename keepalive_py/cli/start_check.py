@@ -15,6 +15,7 @@ from typing import Final
 
 from keepalive_py.cli import start
 from keepalive_py.config.model import Config
+from keepalive_py.control.http.unix_socket import SERVER_MODULE
 from keepalive_py.daemon import assembly, runtime
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
@@ -34,8 +35,9 @@ TOO_OLD: Final = (
     "an upgrade in place begins at 0.11.0, and the daemon is older: follow the steps of"
     " docs/upgrade.md#from-0100, and then run `systemctl restart keepalive-py`"
 )
+LIBRARIES: Final = (SERVER_MODULE, "pyroute2", "regex")
 # Everything that a daemon imports in any of its processes. Importing it detects a partial installation.
-MODULES: Final = (runtime.__name__, *assembly.LIBRARIES, supervisor.MODULE, replication.WORKER)
+MODULES: Final = (runtime.__name__, assembly.__name__, supervisor.MODULE, replication.WORKER, *LIBRARIES)
 
 
 def start_check(options: Options) -> int:

@@ -23,6 +23,7 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Address
 
 FULL: Final = 100  # percent of the weight
+NEVER: Final = -math.inf  # one object for all servers
 
 
 class Tier(enum.Enum):
@@ -138,7 +139,7 @@ class ServerState:
         self.penalty_at = now
         self.override: Override | None = None
         self.is_grace_over = False
-        self.returned_at = -math.inf
+        self.returned_at = NEVER
         self.is_drained_by_agent = False
         self.ejection: Ejection | None = None
         self.finishing_since: float | None = None

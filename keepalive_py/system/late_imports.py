@@ -7,8 +7,9 @@ finder in `sys.meta_path` that only checks and finds nothing, so no import can b
 
 The daemon imports most modules at its start. The main exceptions are:
 
-- Slow libraries such as aiohttp and pyroute2 (`daemon.assembly.LIBRARIES`). A thread imports them, so that
-  the start does not wait for them, or for the random numbers that OpenSSL needs.
+- The server of the API, with aiohttp. A thread imports it after the start, which so does not wait for it, or
+  for the random numbers that OpenSSL needs.
+- pyroute2 and regex. A configuration that needs one uses it as soon as it is loaded or applied.
 - `daemon.assembly` itself, on a node that only runs VRRP (see `daemon.needs`).
 - dnspython, most of `python_checks`, and the checks in `checkers.ON_DEMAND`. They are imported with the first
   configuration that uses them.

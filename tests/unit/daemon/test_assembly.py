@@ -15,7 +15,7 @@ LIST_LATE_IMPORTS = """
 import ast, importlib, sys
 from keepalive_py.cli import start
 from keepalive_py.daemon import assembly, runtime
-list(map(importlib.import_module, assembly.LIBRARIES))
+list(map(importlib.import_module, (assembly.SERVER_MODULE, "pyroute2", "regex")))
 for name, module in list(sys.modules.items()):
     if name.startswith("keepalive_py.") and not name.startswith("keepalive_py.cli"):
         body = [each for each in ast.parse(open(module.__file__).read()).body if not isinstance(each, ast.If)]
