@@ -37,12 +37,14 @@ FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired
 class _PeriodicRepair(NamedTuple):
     repair: Repair
     interval: float
+    is_known_intact: Callable[[], bool]
 
 
 class TableReconciler:
     """The reconciler of our tables: a loop that calls the repair function of each, while there is any.
 
-    The owner of a table reports the failures of its repair.
+    The loop sleeps while the monitor of nf_tables vouches for all tables. The owner of a table reports the
+    failures of its repair.
 
     `wait_written` returns when the dataplane has got the changes that are pending."""
 
@@ -57,11 +59,13 @@ class TableReconciler:
         self._due: dict[str, float] = {}
         # The task that repeats `_repair`, and reports FAILURE if that raises. None without any table.
         self._loop: Condition | None = None
+        self._is_asleep = False  # the loop has no timer
         # The dataplane's layer for source NAT has the monitor of nf_tables, which reports changes by other
         # programs. The layer is None unless the dataplane is IPVS or nftables.
         self._snat_layer = snat_layer(dataplane)
         if self._snat_layer is not None:
             self._snat_layer.on_foreign_change = self._on_foreign_change
+            self._snat_layer.on_other_change = self._repair_now
 
     @property
     def is_restoring_services(self) -> bool:
@@ -76,12 +80,22 @@ class TableReconciler:
         if monitor is not None and monitor.namespace == namespace:
             monitor.watch(table)
 
-    def add(self, name: str, repair: Repair, every: float = INTERVAL) -> None:
-        """Call `repair` at intervals of `every` seconds, and at once after another program's change."""
-        self._repairs[name] = _PeriodicRepair(repair, every)
+    def add(
+        self, name: str, repair: Repair, is_known_intact: Callable[[], bool], every: float = INTERVAL
+    ) -> None:
+        """Call `repair` at intervals of `every` seconds, and at once after another program's change.
+
+        That is left out while `is_known_intact`: a monitor watches the table, and has seen no such change.
+        """
+        self._repairs[name] = _PeriodicRepair(repair, every, is_known_intact)
         if self._loop is None:
-            self._loop = Condition()
-            self._loop.start(self._repair, FAILURE, every=INTERVAL, is_due=False)
+            self._loop, self._is_asleep = Condition(), False
+            self._loop.start(self._repair, FAILURE, every=self._next_pause, is_due=False)
+        elif self._is_asleep:
+            self._loop.wake()
+
+    def _next_pause(self) -> float | None:
+        return None if self._is_asleep else INTERVAL
 
     def drop(self, name: str) -> None:
         self._repairs.pop(name, None)
@@ -109,6 +123,7 @@ class TableReconciler:
             self._loop.wake()
 
     async def _repair(self) -> None:
+        self._is_asleep = False
         # TABLES gives the order of the repairs.
         for name in TABLES:
             if self.is_restoring_services and name in AFTER_SERVICES:
@@ -117,11 +132,13 @@ class TableReconciler:
                 continue
             now = time.monotonic()
             if now >= self._due.get(name, 0):
-                repair, every = self._repairs[name]
+                repair, every, is_known_intact = self._repairs[name]
                 # Take the last round within `every`, instead of the first after it. With `every` 2 s, the
                 # repair is due after 1.5 s, and a round follows within INTERVAL.
                 self._due[name] = now + every - INTERVAL
-                await repair()
+                if not is_known_intact():
+                    await repair()
+        self._is_asleep = all(each.is_known_intact() for each in self._repairs.values())
 
 
 class ManagedTable:
@@ -171,7 +188,7 @@ class ManagedTable:
         await self.use(self._write)
         self._written = wanted
         if wanted.chains:
-            self._reconciler.add(self._name, self._repair, self._every)
+            self._reconciler.add(self._name, self._repair, self._is_known_intact, self._every)
         else:
             self._reconciler.drop(self._name)
 
@@ -215,7 +232,7 @@ class ManagedTable:
 
     async def _repair(self) -> None:
         try:
-            if self._written is not None and not self._is_known_intact():
+            if self._written is not None:
                 await self.use(self._kind.repair)
         except (KeepaliveError, OSError):
             self._written = None

@@ -117,7 +117,7 @@ def append_text(path: str) -> TextIO:
 
 def read_setting(path: str) -> str:
     """Return the text of a file in /proc or /sys, without the end of its line. Raises OSError."""
-    with open(path, "rb") as file:
+    with open(path, "rb", buffering=0) as file:
         return os.fsdecode(file.read()).strip()
 
 

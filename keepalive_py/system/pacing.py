@@ -12,11 +12,20 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "BusyPeriod", "Pace", "ProcessorClock"]
+__all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "BusyPeriod", "Pace", "ProcessorClock", "last_tick_within"]
 
 BUSY_TIME: Final = 2.0  # s for which a busy period outlasts its cause
 BUSY_WINDOW: Final = 60.0  # s
 MAX_BUSY_TIME: Final = 40.0  # s of each BUSY_WINDOW; routine work gets the rest in any case
+
+
+def last_tick_within(now: float, pause: float) -> float:
+    """Return when a pause ends. Periodic jobs end theirs at a whole or half second, and so share a wake-up.
+
+    The pause gets no longer, and keeps at least half of its length.
+    """
+    step = 1.0 if pause >= 2 else 0.5
+    return (now + pause) // step * step if pause >= 1 else now + pause
 
 
 class Budget:
@@ -70,7 +79,7 @@ class Pace:
         """Return the pause that follows a run of `cost` seconds."""
         share = min(self.share, self._budget.share_for(self))
         self.pause = min(max(self._interval, cost / share), self._max_pause)
-        self._due_at = time.monotonic() + self.pause
+        self._due_at = last_tick_within(time.monotonic(), self.pause)
         if cost > 0:
             self._budget.note(self, cost, self.pause)
         return self.pause

@@ -161,11 +161,14 @@ class AccessLists(Component):
         if (self._policies.guarded or self._lingering) and self._is_possible:
             # Start the loop in the background. The status shows UNKNOWN if `_maintain` raises.
             await self._condition.keep(self._maintain, UNKNOWN, every=self._next_maintenance_in, waits=False)
-            self._reconciler.add(ACCESS_TABLE, self._repair_or_wake)
+            self._reconciler.add(ACCESS_TABLE, self._repair_or_wake, self._is_known_intact)
 
     async def _pause_maintenance(self) -> None:
         self._reconciler.drop(ACCESS_TABLE)
         await self._condition.pause()
+
+    def _is_known_intact(self) -> bool:
+        return self._tables is not None and not self._lingering and self._tables.is_known_intact()
 
     async def _repair_or_wake(self) -> None:
         """Repair the tables; the reconciler calls this.
@@ -270,6 +273,7 @@ class AccessLists(Component):
         if self._install_error or self._repair_failed or self._tables is None:
             self._repair_failed = False
             await self._install_lists(has_old_services=False)
+            self._reconciler.add(ACCESS_TABLE, self._repair_or_wake, self._is_known_intact)
         else:
             if self._dataplane == IPVS and self._lookup.every_packet:
                 self._lookup.ipvs_timeout = (await self._service_writer.dataplane.timeouts()).tcp

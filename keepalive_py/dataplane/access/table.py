@@ -106,6 +106,10 @@ class AccessTables:
         """Return whether `repair` has to compare the main table: after a write, or a foreign change."""
         return bool(self._in_use) and self._main.foreign_changes() != self._changes_at_comparison
 
+    def is_known_intact(self) -> bool:
+        """Return whether the monitor has seen no foreign change. This needs no request, and so no thread."""
+        return self._main.monitor is not None and not self.may_differ()
+
     def repair(self) -> None:
         """Write again what another program has changed."""
         if self.may_differ():

@@ -101,6 +101,7 @@ class SnatDataplane(Layer):
         # `on_foreign_change` tells the `TableReconciler`, because the change may have hit its tables too.
         self._on_change: Callable[[], None] | None = None
         self.on_foreign_change: Callable[[], None] = lambda: None
+        self.on_other_change: Callable[[], None] = lambda: None  # of only the reconciler's own tables
         # Further tables for the monitor to watch. They must be added before the first reading.
         self.other_tables: list[NfTables] = []
         self.monitor: NftablesMonitor | None = None
@@ -314,6 +315,8 @@ class SnatDataplane(Layer):
         def on_change(names: set[str]) -> None:
             if any(watched.name in names for watched in self._watched):
                 loop.call_soon_threadsafe(self._on_notification)
+            else:
+                loop.call_soon_threadsafe(self.on_other_change)
 
         # Without the monitor, the next reading finds the changes.
         with contextlib.suppress(FeatureMissing, KernelError, OSError):

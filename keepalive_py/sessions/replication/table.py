@@ -24,6 +24,7 @@ import asyncio
 import contextlib
 import errno
 import os
+import select
 import socket
 import struct
 import time
@@ -118,6 +119,10 @@ class ConnectionTable:
         self._server_close_log = _open_log(rules.ENDED_GROUP, ENDED_DELAY)
         self._client_reset_log = _open_log(rules.RESET_GROUP, ENDED_DELAY)
         self._syn_log = _open_log(rules.SYN_GROUP, ENDED_DELAY)
+        self._queues = (self._server_close_log, self._client_reset_log, self._events)
+        self._ready = select.poll()
+        for queue in self._queues:
+            self._ready.register(queue, select.POLLIN)
 
     def close(self) -> None:
         logs = (self.packets, self.resets, self._server_close_log, self._client_reset_log, self._syn_log)
@@ -138,6 +143,8 @@ class ConnectionTable:
     async def read_events(self, virtual: Container[bytes]) -> tuple[Events, bool]:
         """Return what happened to the connections to these addresses, and whether events were lost. Other
         tasks run in between."""
+        if not self._ready.poll(0):  # an overflow counts as ready
+            return Events(), False
         opened: list[Record] = []
         closed: list[FiveTuple] = []  # by the server
         abandoned: list[FiveTuple] = []  # reset by the client, or UDP flows that are gone
@@ -146,8 +153,7 @@ class ConnectionTable:
         expired: list[tuple[int, list[FiveTuple]]] = []  # while closing; each group with its timeout
         # The list for a removed TCP entry, by its state. DELETED stands for "open, and removed by a program".
         removed_by_state = {NO_STATE: abandoned, ESTABLISHED: lost, DELETED: deleted}
-        queues = (self._server_close_log, self._client_reset_log, self._events)
-        overflows = sum(queue.overflows for queue in queues)
+        overflows = sum(queue.overflows for queue in self._queues)
 
         # Read the ends first. A connection opens before it ends, so its opening is then among the events
         # below, or was read earlier.
@@ -174,7 +180,7 @@ class ConnectionTable:
                     removed_by_state[state] += tuples
                 else:
                     expired.append((self.timeouts.tcp.get(state, 0), tuples))
-        has_overflowed = sum(queue.overflows for queue in queues) > overflows
+        has_overflowed = sum(queue.overflows for queue in self._queues) > overflows
         return Events(opened, closed, abandoned, lost, deleted, expired), has_overflowed
 
     def read_packets(self) -> set[FiveTuple]:

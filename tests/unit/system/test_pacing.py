@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from keepalive_py.system.pacing import Budget, BusyPeriod, Pace, ProcessorClock
+from keepalive_py.system.pacing import Budget, BusyPeriod, Pace, ProcessorClock, last_tick_within
 
 
 def test_a_job_alone_keeps_to_its_interval_and_its_share():
@@ -61,3 +61,11 @@ def test_a_busy_period_ends_after_its_cause_and_leaves_a_third_of_each_minute(mo
             busy_period.prolong()
         history.append(busy_period.is_on)
     assert sum(history) == seconds
+
+
+@pytest.mark.parametrize(
+    ("now", "pause", "end"),
+    [(10.7, 5, 15), (10.7, 1, 11.5), (11.5, 1, 12.5), (10.99, 2, 12), (10.25, 0.5, 10.75)],
+)
+def test_a_pause_ends_at_a_shared_tick_and_never_late(now, pause, end):
+    assert last_tick_within(now, pause) == end
