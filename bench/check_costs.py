@@ -1,6 +1,6 @@
 """The CPU time of each kind of check, for keepalived, keepalive-py, HAProxy and the floor in C.
 
-    bench/check_costs.py [--rate 150] [--alone] [--engines] [--windows 7] [--runs 1] [KIND...]
+    bench/check_costs.py [--rate 150] [--alone] [--engines] [--busy] [--windows 7] [--runs 1] [KIND...]
 
 Each program makes `rate` checks a second, but at most 150 with TLS or scripts, in a site of its own (see
 sites.py). They share one processor, so that a busy machine slows down all alike. With `--alone` they run one
@@ -9,6 +9,9 @@ after the other, and each pays for waking the processor. A figure is the median 
 Exit status 1: a ratio is above its limit.
 
 `--engines` compares keepalive-py with itself under `--probe-engine epoll`, to show what io_uring saves.
+
+`--busy` counts the checks that each program makes, of the `rate` that are due, while BUSY_LOOPS other
+processes compute on its processor. The programs then run one after the other.
 """
 
 from __future__ import annotations
@@ -28,6 +31,8 @@ from sites import KINDS, MIX, POOL_SIZE, Site, wait_until, workshop
 PROGRAMS = ("keepalived", "keepalive-py", "HAProxy", "floor")
 INTERVAL = 2.0  # seconds
 RATE = 150  # checks a second, as with 750 servers that are checked every 5 s
+BUSY_LOOPS = 8
+MIN_BUSY_RATIO = 0.9  # of keepalived's checks
 LIMITS = {  # times keepalived
     "tcp": 0.85,
     "http": 0.85,
@@ -38,9 +43,9 @@ LIMITS = {  # times keepalived
     "tls": 1.25,
     "dns": 1.0,
     "ping": 1.0,
-    "script": 1.25,
-    "script-user": 1.8,
-    "mixed": 1.5,
+    "script": 1.1,
+    "script-user": 1.1,
+    "mixed": 1.2,
 }
 HAPROXY_LIMITS = {"http": 1.0, "regex": 1.1}
 
@@ -136,18 +141,51 @@ def compare_engines(kinds: list[str], windows: int, *, alone: bool, runs: int, r
             )
 
 
+def checks_when_busy(program: str, kind: str, windows: int, tools: Path, rate: int) -> float:
+    """Return the checks in a second."""
+    count = POOL_SIZE * len(MIX) if kind == "mixed" else round(INTERVAL * rate)
+    with ExitStack() as stack:
+        site = Site(program, tools, stack)
+        site.start(kind, count, count / rate)
+        wait_until(lambda: site.checks() > count, "first round")
+        for _ in range(BUSY_LOOPS):
+            site.compute()
+        time.sleep(INTERVAL)
+        before, began = site.checks(), time.monotonic()
+        time.sleep(windows * count / rate)
+        return (site.checks() - before) / (time.monotonic() - began)
+
+
+def compare_when_busy(kinds: list[str], windows: int, *, runs: int, rate: int) -> bool:
+    """Print a table, and return whether a limit is missed."""
+    ratios = []
+    print(f"| checks a second, of {rate} | keepalived | keepalive-py | ratio |\n|---|--:|--:|--:|")
+    with workshop() as tools:
+        for kind in kinds:
+            theirs, ours = (
+                median(checks_when_busy(program, kind, windows, tools, rate) for _ in range(runs))
+                for program in PROGRAMS[:2]
+            )
+            ratios.append(ours / theirs)
+            print(f"| {KINDS[kind].title} | {theirs:.0f} | {ours:.0f} | {ratios[-1]:.2f} |", flush=True)
+    return min(ratios) < MIN_BUSY_RATIO
+
+
 if __name__ == "__main__":
     isolate()
     parser = argparse.ArgumentParser(description="Compare the CPU time of checks.")
     parser.add_argument("kinds", nargs="*", default=list(KINDS), metavar="KIND", help=", ".join(KINDS))
     parser.add_argument("--alone", action="store_true")
     parser.add_argument("--engines", action="store_true")
+    parser.add_argument("--busy", action="store_true")
     parser.add_argument("--windows", type=int, default=7)
     parser.add_argument("--runs", type=int, default=1)
     parser.add_argument("--rate", type=int, default=RATE)
     given = parser.parse_args()
     if given.engines:
         compare_engines(given.kinds, given.windows, alone=given.alone, runs=given.runs, rate=given.rate)
+    elif given.busy:
+        sys.exit(int(compare_when_busy(given.kinds, given.windows, runs=given.runs, rate=given.rate)))
     else:
         sys.exit(
             int(compare(given.kinds, given.windows, alone=given.alone, runs=given.runs, rate=given.rate))

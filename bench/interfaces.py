@@ -5,7 +5,7 @@
 The time of a request includes a second of the idle daemon. keepalived gets bench/ipvs_standin.c in place of
 IPVS, and keepalive-py keeps its table in memory for that comparison. The test kit runs up to 1,000 servers.
 `growth` compares the last two sizes, and the last column has the peer at the last size. KEEPALIVED in the
-environment names another keepalived. It needs root and cc(1).
+environment names another keepalived. It needs root, cc(1) and etcd.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -29,6 +29,7 @@ from typing import NamedTuple
 
 from compare import Daemon
 from isolated import isolate
+from lab.etcd import Etcd
 from realistic import Files
 from sites import KEEPALIVED, wait_until
 
@@ -173,6 +174,7 @@ def control(files: Files, _servers: int) -> Iterator[Row]:
             await client.weight(each.servers[0].address, 5)
 
     with daemon.running():
+        yield Row("the first command", command("status"))
         lines = ["status", f"why {server}", f"drain {server}", f"undrain {server}", "overrides", "events"]
         for line in (*lines, "servers", "checks", "table", "doctor", "reload --preview"):
             yield Row(f"`{line.removesuffix(f' {server}')}`", command(line))
@@ -183,6 +185,60 @@ def control(files: Files, _servers: int) -> Iterator[Row]:
                 f"API: {route}", ours, beside("HAProxy", theirs[route], ours) if route in theirs else ""
             )
         yield Row("`Control`: up to 100 weights", spent(daemon, lambda: asyncio.run(set_weights())))
+
+
+def mistakes(files: Files, _servers: int) -> Iterator[Row]:
+    path, edited = files.home / "control", files.file_of(files.services[0])
+    options = ("--control", str(path), "--state-directory", str(files.home / "state"))
+    daemon = Daemon("keepalive-py", files.home, files.main, *options)
+
+    def command(*words: str, status: int = 0) -> float:
+        before = daemon.cpu_when_idle()
+        return ctl("--control", path, *words, statuses=(status,)) + daemon.cpu_when_idle() - before
+
+    with daemon.running():
+        files.change_weight(1)
+        yield Row("the first reload", command("reload"))
+        edited.write_text(edited.read_text().replace("weight", "wieght", 1))
+        yield Row("a refused reload", command("reload", status=1))
+    with daemon.running():
+        yield Row("start after a typo", daemon.cpu_when_idle())
+        files.change_weight(2)
+        command("reload")
+        yield Row("rollback of one weight", command("config", "rollback", "1"))
+        files.change_weight(files.services[0].servers[0].weight + 1)
+        for each in map(files.file_of, files.services):
+            each.write_text(each.read_text().replace("weight 100", "weight 101"))
+        command("reload")
+        yield Row("rollback of most weights", command("config", "rollback", "1"))
+
+
+def cluster(files: Files, _servers: int) -> Iterator[Row]:
+    """Two nodes share one file with all services."""
+    text = "".join(files.file_of(each).read_text() for each in files.services)
+    text = "global_defs {\nscript_user root\n}\n" + text
+    etcd, homes, nodes = Etcd(files.home), [files.home / name for name in ("lvs1", "lvs2")], []
+    with ExitStack() as stack:
+        etcd.start()
+        stack.callback(etcd.stop)
+        etcd.wait_ready()
+        for home in homes:
+            home.mkdir()
+            (home / "shared.conf").write_text(text)
+            lines = f"node {home.name}\nendpoint {etcd.urls[0]}\nconfig_file {home}/shared.conf\n"
+            (home / "keepalive_py.conf").write_text(f"cluster {{\n{lines}settle_time 0\n}}\n")
+            options = ("--control", str(home / "control"), "--state-directory", str(home / "state"))
+            nodes.append(Daemon("keepalive-py", home, home / "shared.conf", *options))
+            stack.enter_context(nodes[-1].running())
+
+        def put(text: str) -> float:
+            (homes[0] / "shared.conf").write_text(text)
+            before = sum(node.cpu_when_idle() for node in nodes)
+            own = ctl("--control", homes[0] / "control", "cluster", "config", "put", statuses=(0,))
+            return own + sum(node.cpu_when_idle() for node in nodes) - before
+
+        yield Row("the first rollout", put(text))
+        yield Row("rollout of one weight", put(text.replace("weight ", "weight 1", 1)))
 
 
 def library(files: Files, _servers: int) -> Iterator[Row]:
@@ -223,7 +279,7 @@ def kit(files: Files, servers: int) -> Iterator[Row]:
             yield Row(f"kit: start of `{name}`", float(seconds))
 
 
-PARTS = {part.__name__: part for part in (commands, daemons, control, library, kit)}
+PARTS = {part.__name__: part for part in (commands, daemons, control, mistakes, cluster, library, kit)}
 
 
 def main() -> None:
