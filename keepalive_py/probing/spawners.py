@@ -30,6 +30,8 @@ __all__ = ["Credentials", "Spawner", "Spawners"]
 
 # Read now, because another release may be installed before a spawner is needed.
 SOURCE: Final = inspect.getsource(spawner).encode()
+# In a virtual environment `sys.executable` is a link, which an installation may remove.
+REAL_PYTHON: Final = os.path.realpath(sys.executable)
 LOADER: Final = f"import os, sys; exec(os.read(int(sys.argv[1]), {spawner.MAX_MESSAGE}))"
 MARSHAL_VERSION: Final = 4  # the installed Python may be newer than the running one
 REAP_TIMEOUT: Final = 0.1  # s
@@ -116,15 +118,17 @@ class Spawner:
         account = (credentials.uid, credentials.gid, *credentials.groups) if credentials else ()
         descriptors = (channel.fileno(), starts)
         encoding = f"-Xutf8={sys.flags.utf8_mode}"  # so that it encodes arguments as this process does
-        argv = (sys.executable, "-IS", encoding, "-c", LOADER, *map(str, (*descriptors, *account)))
+        options = ("-IS", encoding, "-c", LOADER, *map(str, (*descriptors, *account)))
 
         def start_process() -> None:
             with passed:  # after a failure, that ends the socket
+                python = sys.executable if os.path.exists(sys.executable) else REAL_PYTHON
                 try:
-                    disk.touch(sys.executable)
+                    disk.touch(python)
+                    argv = (python, *options)
                     self._process = start(argv, environment, output=output, pass_fds=descriptors)
                 except OSError as error:
-                    self.failure = f"{sys.executable}: {error.strerror}"
+                    self.failure = f"{python}: {error.strerror}"
             if self.is_closed:
                 self._end_process()
 

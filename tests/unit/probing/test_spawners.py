@@ -187,6 +187,12 @@ async def test_a_script_on_a_stalled_disk_has_no_result_and_never_starts(launche
     assert await start(launcher, slow_script) == SUCCESS
 
 
+async def test_a_spawner_starts_after_the_virtual_environment_was_removed(launcher, monkeypatch):
+    monkeypatch.setattr("sys.executable", "/removed/bin/python")
+    assert await start(launcher, shell("true")) == SUCCESS
+
+
 async def test_a_spawner_that_cannot_start_is_named(launcher, monkeypatch):
     monkeypatch.setattr("sys.executable", "/no/such/python")
+    monkeypatch.setattr("keepalive_py.probing.spawners.REAL_PYTHON", "/no/such/python")
     assert "/no/such/python: No such file" in str(await start(launcher, shell("true")))
