@@ -63,6 +63,8 @@ class Spawners:
         self.output = subprocess.DEVNULL
         self._reactor = reactor
         self._environment = script_environment()
+        if spawner.LIBRARY_PATH in os.environ:
+            self._environment[spawner.LIBRARY_PATH] = os.environ[spawner.LIBRARY_PATH]
         self._current: dict[Credentials | None, Spawner] = {}
         self._retired: list[Spawner] = []
         self._settings: Hashable = None

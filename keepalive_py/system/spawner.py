@@ -37,6 +37,7 @@ MAX_MESSAGE = 100_000  # bytes
 MAX_IDLE_THREADS = 8
 SHELL = "/bin/sh"
 NAME = "keepalive-spawn"
+LIBRARY_PATH = "LD_LIBRARY_PATH"  # a Python may need it to find libpython; scripts do not get it
 # These are meant for the daemon, and arrive if they are sent to its control group or by a pattern.
 DISREGARDED = (signal.SIGHUP, signal.SIGINT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
 
@@ -155,6 +156,7 @@ def main() -> None:
         signal.signal(number, lambda *_: None)  # a script would inherit SIG_IGN, but no handler
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     restore_locale_variable()
+    os.environ.pop(LIBRARY_PATH, None)
     with contextlib.suppress(OSError), open("/proc/self/comm", "w") as file:
         file.write(NAME)
     Server(channel, starts, _become(*account) if account else 0).run()

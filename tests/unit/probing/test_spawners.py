@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import sys
 import threading
 from pathlib import Path
 
@@ -190,6 +191,19 @@ async def test_a_script_on_a_stalled_disk_has_no_result_and_never_starts(launche
 async def test_a_spawner_starts_after_the_virtual_environment_was_removed(launcher, monkeypatch):
     monkeypatch.setattr("sys.executable", "/removed/bin/python")
     assert await start(launcher, shell("true")) == SUCCESS
+
+
+async def test_python_gets_the_path_of_its_libraries_and_scripts_do_not(tmp_path, monkeypatch):
+    python = tmp_path / "python"
+    python.write_text(f'#!/bin/sh\ntest "$LD_LIBRARY_PATH" = /opt/lib && exec {sys.executable} "$@"\n')
+    python.chmod(0o755)
+    monkeypatch.setattr("sys.executable", str(python))
+    monkeypatch.setenv("LD_LIBRARY_PATH", "/opt/lib")
+    engine = Engine(registry=REGISTRY, on_error=pytest.fail)
+    engine.attach(asyncio.get_running_loop())
+    outcome = await start(engine.launcher, shell('test -z "$LD_LIBRARY_PATH"'))
+    await engine.close()
+    assert outcome == SUCCESS
 
 
 async def test_a_spawner_that_cannot_start_is_named(launcher, monkeypatch):
