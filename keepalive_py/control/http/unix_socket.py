@@ -228,15 +228,14 @@ def listen(path: str) -> socket.socket:
     make_directory(os.path.dirname(absolute_path(path)))
     remove_stale(path)
     channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK)
-    before = os.umask(0o177)  # chmod() after bind() would leave other users a moment to connect
     try:
+        # bind() takes this mode. The umask is left alone, because a spawner that starts now would inherit it.
+        os.fchmod(channel.fileno(), 0o600)
         channel.bind(path)
         channel.listen(BACKLOG)
     except BaseException:
         channel.close()
         raise
-    finally:
-        os.umask(before)
     return channel
 
 
