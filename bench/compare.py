@@ -35,7 +35,6 @@ from functools import partial
 from pathlib import Path
 
 import check_costs
-import python_checks
 from isolated import isolate
 from sites import KEEPALIVED
 
@@ -286,6 +285,8 @@ def main() -> int:
         exceeded |= check_costs.compare(list(check_costs.KINDS), arguments.windows, alone=alone)
         print()
     if arguments.windows:
+        import python_checks  # late, because an older release runs this module for last_release.py
+
         exceeded |= python_checks.compare(arguments.windows)
         print()
     with tempfile.TemporaryDirectory() as name:
