@@ -59,6 +59,7 @@ class ClusterDrains(Component):
         self._overrides: list[Override] = []  # for which `_complete` is valid
         self._complete: set[Override] = set()
         self._task: asyncio.Task[None] | None = None
+        self._is_released = False  # a node that stops still describes itself, which must start no task
         self.on_change = on_change
 
     def describe(self, drains: Drains) -> dict[str, Any]:
@@ -89,7 +90,7 @@ class ClusterDrains(Component):
         if overrides != self._overrides:
             self._overrides = overrides
             self._complete = set()
-        if self._pending() and (self._task is None or self._task.done()):
+        if not self._is_released and self._pending() and (self._task is None or self._task.done()):
             self._task = start_loop(self._count, self.name)
         return sorted(map(drain_name, self._complete))
 
@@ -123,5 +124,6 @@ class ClusterDrains(Component):
             self.on_change()
 
     async def release(self, *, keep_table: bool) -> None:
+        self._is_released = True
         if self._task is not None:
             await cancel_and_wait([self._task])
