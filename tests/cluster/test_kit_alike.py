@@ -128,7 +128,11 @@ async def view_of(node):
     return {
         "servers": [(row["address"], row["state"], row["effective_weight"]) for row in servers["servers"]],
         "overrides": sorted([row[field] for field in fields] for row in overrides["overrides"]),
-        "nodes": {name: (row["down"], row["version_running"]) for name, row in cluster["nodes"].items()},
+        # The next command is judged by what the nodes have published, which can take half a second.
+        "nodes": {
+            name: (row["down"], row["version_running"], len(row["local_overrides"]))
+            for name, row in cluster["nodes"].items()
+        },
         "missing": cluster["missing_nodes"],
     }
 

@@ -1,6 +1,6 @@
 """The jobs of several people on a cluster of the test kit, with faults at random moments.
 
-    PYTHONPATH=tests python -m lab.cluster_jobs 200 [--first SEED] [--known]
+    PYTHONPATH=tests python -m lab.cluster_jobs 200 [--first SEED]
 
 A history is a list of steps, which a seed generates. `Orders` knows only what the commands have answered, and
 `Run` compares that with what clients get. A history with a violation is shortened, and printed.
@@ -45,9 +45,6 @@ STEPS = 24
 SPREAD_TIME = 3.0  # s in which a node with a quick disk applies what etcd has
 RETURN_TIME = 15.0  # s in which a node follows etcd again, and has checked its servers
 
-# Violations of today's daemon, as a promise and a circumstance of the server for which it is broken.
-KNOWN = set()
-
 
 def service_text(weight):
     servers = "".join(
@@ -86,10 +83,6 @@ class Violation(NamedTuple):
     promise: str
     circumstances: frozenset[str]
     text: str
-
-    @property
-    def known_as(self):
-        return KNOWN & {(self.promise, each) for each in self.circumstances}
 
 
 def generate(seed):
@@ -405,38 +398,29 @@ async def shorten(history, is_wanted):
 
 async def report(history, violation):
     def is_alike(other):
-        return (other.promise, other.known_as) == (violation.promise, violation.known_as)
+        return other.promise == violation.promise
 
     history = await shorten(history, is_alike)
     found = next(filter(is_alike, await play(history)), violation)
-    return "\n".join([*(f"    {step}" for step in history), f"  {found.promise}: {found.text}"])
+    causes = (f"  while {each}" for each in sorted(found.circumstances))
+    return "\n".join([*(f"    {step}" for step in history), f"  {found.promise}: {found.text}", *causes])
 
 
 async def main():
     parser = argparse.ArgumentParser(description="Play seeded histories of jobs and faults on a cluster.")
     parser.add_argument("count", type=int)
     parser.add_argument("--first", type=int, default=0, metavar="SEED")
-    parser.add_argument("--known", action="store_true", help="also shorten a history for each known fault")
     args = parser.parse_args()
-    seeds_by_fault = {fault: [] for fault in sorted(KNOWN)}
     failures = 0
     for seed in range(args.first, args.first + args.count):
         history = generate(seed)
         with contextlib.redirect_stdout(io.StringIO()):  # the logs of the daemons
             violations = await play(history)
-            shown = [each for each in violations if not each.known_as][:1]
-            failures += len(shown)
-            for violation in violations:
-                for fault in violation.known_as:
-                    if args.known and not seeds_by_fault[fault]:
-                        shown.append(violation)
-                    seeds_by_fault[fault].append(seed)
-            reports = [await report(history, each) for each in shown]
-        for text in reports:
+            text = await report(history, violations[0]) if violations else ""
+        if violations:
+            failures += 1
             print(f"seed {seed}:\n{text}", flush=True)
-    for (promise, circumstance), seeds in seeds_by_fault.items():
-        print(f"known: {promise}, {circumstance}: seeds {sorted(set(seeds))}")
-    print(f"{failures} of {args.count} histories have other violations")
+    print(f"{failures} of {args.count} histories have violations")
     return bool(failures)
 
 

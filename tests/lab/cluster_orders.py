@@ -33,7 +33,7 @@ def possible(orders, now):
 
 
 class Orders:
-    """`circumstances` has, by node and server, what has happened to them that a known fault needs."""
+    """`circumstances` has, by node and server, what has happened to them that may explain a violation."""
 
     def __init__(self, nodes, servers, people):
         self.nodes = nodes

@@ -1,12 +1,12 @@
 """Several people's jobs on a cluster with faults. `python -m lab.cluster_jobs` plays many histories."""
 
 import pytest
-from lab.cluster_jobs import KNOWN, SERVERS, Step, generate, play, report
+from lab.cluster_jobs import SERVERS, Step, generate, play, report
 
 pytestmark = pytest.mark.slow
 
 A, B, C = SERVERS
-# A short history for each expected failure. When the daemon passes one, remove its entry from KNOWN.
+# Short histories that endanger a promise, by that promise and the circumstance.
 HISTORIES = {
     ("effect", "its end has overtaken an order"): [Step(1, "lb3", "deploy", B, "ann", hang_up=0.02)],
     ("last server", "given on another node"): [
@@ -34,14 +34,12 @@ HISTORIES = {
 
 
 @pytest.mark.parametrize("seed", range(3))
-async def test_a_history_breaks_no_promise_in_a_new_way(seed):
+async def test_a_generated_history_breaks_no_promise(seed):
     history = generate(seed)
-    for violation in await play(history):
-        assert violation.known_as, await report(history, violation)
+    violations = await play(history)
+    assert not violations, await report(history, violations[0])
 
 
-@pytest.mark.parametrize("fault", sorted(KNOWN | HISTORIES.keys()), ids=": ".join)
-async def test_exactly_the_expected_failures_occur(fault):
-    violations = await play(HISTORIES[fault])
-    assert bool(violations) == (fault in KNOWN), "the daemon has this fault no longer: remove it from KNOWN"
-    assert [each for each in violations if fault not in each.known_as] == []
+@pytest.mark.parametrize("danger", HISTORIES, ids=": ".join)
+async def test_a_short_history_breaks_no_promise(danger):
+    assert await play(HISTORIES[danger]) == []
