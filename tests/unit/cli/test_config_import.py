@@ -6,7 +6,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from strategies import configs, loaded
 
-from keepalive_py.cli.commands.config.lint import from_table
+from keepalive_py.cli.commands.config.table_import import from_table
 from keepalive_py.cli.ctl import main
 from keepalive_py.config.tools.render import position
 from keepalive_py.config.tools.table_import import from_ipvsadm, text_of
