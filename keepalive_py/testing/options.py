@@ -31,7 +31,8 @@ def with_defaults(
     given = given or Options()
     options = DaemonOptions(**{field.name: getattr(given, field.name) for field in fields(DaemonOptions)})
     if leaves_table_open(given):
-        options = replace(options, keep_table=packaged)
+        # Unlike an explicit --dont-release-ipvs, the packages' default leaves `omega` in effect.
+        options = replace(options, keep_table=packaged, runs_omega=packaged or options.runs_omega)
     if packaged and options.state_directory is None:
         options = replace(options, state_directory=str(directory / "state"))
     if packaged and options.control is None:

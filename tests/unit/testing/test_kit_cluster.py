@@ -113,6 +113,18 @@ async def test_a_stopped_node_announces_for_ten_seconds(mock_daemon, announcer, 
     assert await lb.announcements() == later
 
 
+@pytest.mark.parametrize(
+    ("arguments", "scripts"),
+    [({}, ["/bin/down"]), ({"packaged": False}, ["/bin/down"]), ({"options": Options(keep_table=True)}, [])],
+)
+async def test_a_stop_runs_the_scripts_of_omega_as_with_the_packages(mock_daemon, arguments, scripts):
+    lb = await mock_daemon(SERVICE.replace("delay_loop 2", 'omega\nquorum_down "/bin/down"'), **arguments)
+    await lb.advance(5)
+    assert ("omega_ignored" in str(lb.runtime.backend.status()["problems"])) != bool(scripts)
+    await lb.stop()
+    assert lb.scripts == scripts
+
+
 async def test_a_start_with_broken_files_fails_despite_a_saved_generation(mock_daemon):
     lb = await mock_daemon(SERVICE)
     await lb.stop()
