@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING
 
 from keepalive_py.announcer.left_addresses import start_withdrawal
@@ -30,6 +30,7 @@ from keepalive_py.control import webhooks
 from keepalive_py.daemon.balancer.takeover import is_takeover
 from keepalive_py.daemon.basic_host import BasicHost
 from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.trial import elections
 from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
@@ -134,6 +135,10 @@ class Host(BasicHost):
     def open_gateway(self, block: Cluster) -> Gateway:
         """Return the client for etcd's JSON gateway."""
         return Gateway(block)
+
+    def find_owners(self, addresses: Collection[Address]) -> dict[Address, set[str]]:
+        """Ask the network which hosts have these addresses. Blocks."""
+        return elections.find_owners(addresses)
 
     async def open_resolver(self) -> Resolver:
         """Import dnspython, which only `dns_pool` needs. Raises ImportError, KeepaliveError."""

@@ -13,7 +13,7 @@ import asyncio
 import math
 import os
 import shlex
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
@@ -366,6 +366,10 @@ class SimulatedHost(Host):
         if environment.has_own_etcd(block):
             return ConfinedGateway(block, environment.sandbox)
         return MemoryGateway(block, environment.etcd, environment.etcd_link, environment.sandbox)
+
+    def find_owners(self, addresses: Collection[Address]) -> dict[Address, set[str]]:
+        """Ask nobody, so a trial reports the election of a changed instance as not verified."""
+        return {}
 
     async def open_resolver(self) -> Resolver:
         return SimulatedResolver(self.environment.dns, self.environment.sandbox, super().open_resolver)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Final
 
 from keepalive_py.config.model import Config
@@ -19,7 +19,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.net import Address
 
-__all__ = ["Elections"]
+__all__ = ["Elections", "FindOwners", "find_owners"]
 
 ASK_INTERVAL: Final = 0.5  # s
 # Rounds in a row for which an address must have a second owner to count. During a normal handover it has one
@@ -29,6 +29,8 @@ MAX_ASKED: Final = 8  # addresses of an instance
 START_TIME: Final = 2.0  # s until a changed instance runs
 THIS_NODE: Final = "this node"
 
+FindOwners = Callable[[Collection[Address]], dict[Address, set[str]]]
+
 
 class Elections:
     """Detects a second master, by comparing the owners of the addresses with those before the change.
@@ -37,7 +39,8 @@ class Elections:
     Then run `keep_asking` in a task, and read `views`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, find: FindOwners) -> None:
+        self._find_owners = find
         # The owners of each address before the change and now: MAC addresses, or THIS_NODE.
         self._owners_before: dict[Address, set[str]] = {}
         self._owners: dict[Address, set[str]] = {}
@@ -50,7 +53,7 @@ class Elections:
     async def recall(self, config: Config) -> None:
         """Note the owners of the addresses before the change."""
         if addresses := _instances_by_address(config):
-            self._owners_before = await asyncio.to_thread(find_owners, addresses)
+            self._owners_before = await asyncio.to_thread(self._find_owners, addresses)
 
     def choose(self, old: Config, new: Config) -> None:
         """Choose the addresses to watch: those of the instances that the edit can affect."""
@@ -69,7 +72,7 @@ class Elections:
 
     async def ask(self, age: float) -> None:
         """Find the present owners, and count the rounds in a row in which an address has a second one."""
-        self._owners = await asyncio.to_thread(find_owners, self._instances)
+        self._owners = await asyncio.to_thread(self._find_owners, self._instances)
         self._asked_at = age
         split = filter(self._has_new_owner, self._owners)
         self._split_brain_rounds = Counter(

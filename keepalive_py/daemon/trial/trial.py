@@ -34,7 +34,7 @@ from keepalive_py.control.reloads import Effect, TrialResult
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.trial.counts import DescribeLimits, ServiceCounts
-from keepalive_py.daemon.trial.elections import Elections
+from keepalive_py.daemon.trial.elections import Elections, FindOwners
 from keepalive_py.daemon.trial.evaluation import Evaluation, evaluate_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
@@ -88,6 +88,7 @@ class TrialParts:
     forget_withdrawals: Callable[[float], None]
     look_up: LookUp
     open_gateway: OpenGateway
+    find_owners: FindOwners
 
 
 class NodeTrial:
@@ -102,7 +103,7 @@ class NodeTrial:
         self._balancer = parts.balancer
         self._checks = PendingChecks(parts.balancer)  # the health checks whose verdict is awaited
         self._counts = ServiceCounts(parts.balancer, parts.describe_limits)  # of the dataplane and limits
-        self._elections = Elections()  # the VRRP elections that the change can disturb
+        self._elections = Elections(parts.find_owners)  # the VRRP elections that the change can disturb
         self._sources = ChangedSources(parts.look_up, parts.open_gateway)  # name servers and etcd
         self._began_at = parts.balancer.engine.clock()
         # The node before the change. These are placeholders until `begin` fills them in:

@@ -268,6 +268,7 @@ class Node:
             forget_withdrawals=self.withdrawals.append,
             look_up=None,
             open_gateway=None,
+            find_owners=lambda _: {},
         )
         self.trial = NodeTrial(parts)
         await self.clock.run(self.trial.begin(had_quorum))

@@ -96,12 +96,11 @@ def test_a_quiet_service_is_found_behind_a_crowd_or_the_reading_is_partial(
         ("peer,server", ["server,this node"] * 3, ()),  # a server answered before, too
     ],
 )
-async def test_a_rival_is_one_more_owner_that_stays(monkeypatch, before, rounds, rivals):
+async def test_a_rival_is_one_more_owner_that_stays(before, rounds, rivals):
     text = "vrrp_instance web {{\ninterface eth0\nvirtual_router_id {}\nvirtual_ipaddress {{\n{}\n}}\n}}\n"
     old, new = (loaded(text.format(number, CLIENT)).config for number in (17, 71))
     answers = [{CLIENT: set(owners.split(","))} for owners in (before, before, *rounds)]
-    monkeypatch.setattr(elections, "find_owners", Mock(side_effect=answers))
-    watch = elections.Elections()
+    watch = elections.Elections(Mock(side_effect=answers))
     await watch.recall(old)
     watch.choose(old, old)
     assert watch.views() == {}

@@ -209,6 +209,16 @@ async def test_a_rollout_and_its_undo_change_only_the_files_of_the_nodes(cluster
         assert (tmp_path / "web.conf").read_text() == SERVICE
 
 
+async def test_a_trial_with_vrrp_stays_off_the_real_network(mock_daemon):
+    text = f"vrrp_instance V {{\ninterface eth0\nvirtual_router_id 7\nvirtual_ipaddress {{\n{VIP}\n}}\n}}\n"
+    lb = await mock_daemon(SERVICE + text)
+    await lb.advance(10)
+    lb.config_file.write_text(SERVICE + text.replace("eth0", "eth0\npriority 120"))
+    result = await lb.ctl("reload", "--trial", "2")
+    assert result.status == 0, result
+    assert not lb.environment.sandbox.refusals
+
+
 async def test_clients_reach_what_the_faults_leave(cluster):
     cluster["lb1"].fail(A)
     await cluster["lb2"].kill()
