@@ -22,6 +22,7 @@ from keepalive_py.cli.commands.daemon import checkout as reading
 from keepalive_py.cli.commands.daemon import cluster_config
 from keepalive_py.cluster.publisher import TAKES_CHECKOUTS
 from keepalive_py.cluster.rollout import Rollout
+from keepalive_py.control.http import fields
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.resource import Call
@@ -414,6 +415,19 @@ async def test_an_undo_asks_if_it_may_not_be_what_its_caller_means(cluster, repo
         monkeypatch.setattr(cluster_config, "agrees", lambda _, answer=is_agreed: answer)
         assert "- virtual_server 192.0.2.12" in await config(first, "undo", status=int(not is_agreed))
         assert await weights(cluster, "wiki") == left
+
+
+async def test_a_script_with_yes_can_undo_on_a_daemon_that_never_asks(cluster, repository, monkeypatch):
+    repository.commit(wiki=team_text("wiki"))
+    await put(cluster[0], repository)
+    check_known = fields.check_known
+
+    def as_in_the_last_release(kind, names, known):
+        check_known(kind, names, {name: field for name, field in known.items() if name != "confirm"})
+
+    monkeypatch.setattr(fields, "check_known", as_in_the_last_release)
+    await config(cluster[0], "undo", "--yes")
+    assert await weights(cluster, "wiki") == []
 
 
 async def test_consent_to_an_undo_covers_only_the_version_that_was_shown(cluster, repository):
