@@ -35,6 +35,7 @@ class LastWord:
     drained_until: float = 0.0  # 0: for ever
     stopped_at: float = 0.0
     routes: str = Routes.KEPT.value
+    digest: str = ""  # of the version of the shared files that it has taken
 
 
 def receivers(nodes: Nodes, addresses: Collection[str], managed: Collection[str]) -> set[str]:

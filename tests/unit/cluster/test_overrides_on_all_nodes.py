@@ -345,6 +345,30 @@ async def test_a_removal_also_fails_when_it_is_repeated(mock_cluster, tmp_path):
     assert "has these files already" in await ctl(lb1, f"cluster config put {checkout} --yes")
 
 
+async def test_a_removal_from_the_files_of_a_node_also_fails_when_it_is_repeated(mock_cluster, tmp_path):
+    cluster, lb1, lb2 = await with_shared_file(mock_cluster, tmp_path)
+    lb2.fail_etcd()
+    await cluster.advance(30)
+    lb1.config_file.with_name("web.conf").write_text(service())
+    for _ in range(3):
+        assert "cluster forget lb2" in await ctl(lb1, "cluster config put --yes", status=1)
+    await ctl(lb1, "cluster forget lb2")
+    await ctl(lb1, "cluster config put --yes")
+
+
+@pytest.mark.parametrize("is_checkout", [False, True])
+async def test_a_repeated_removal_passes_beside_a_node_that_has_taken_it(mock_cluster, tmp_path, is_checkout):
+    cluster, lb1, lb2 = await with_shared_file(mock_cluster, tmp_path)
+    directory = tmp_path / "checkout" if is_checkout else lb1.config_file.parent
+    directory.mkdir(exist_ok=True)
+    (directory / "web.conf").write_text(service())
+    command = f"cluster config put --yes {directory if is_checkout else ''}"
+    await ctl(lb1, command)
+    await lb2.kill()
+    await cluster.advance(30)
+    await ctl(lb1, command)
+
+
 @pytest.mark.parametrize("is_drained", [False, True])
 async def test_a_removal_fails_beside_a_node_with_lowered_routes(mock_cluster, tmp_path, is_drained):
     cluster, lb1, lb2 = await with_shared_file(mock_cluster, tmp_path)
