@@ -554,6 +554,18 @@ async def test_a_failed_test_must_be_repeated_on_the_node_that_has_shown_the_har
         await put(first, repository)
 
 
+async def test_accept_waives_a_failed_test_also_after_another_commit(cluster, repository):
+    first, second = cluster
+    repository.commit(blog=HARMFUL)
+    with fail_checks_of_the_broken_port([second]):
+        await put(second, repository, status=1)
+    repository.commit(shop=team_text("shop", 5))
+    with mock.patch.object(NodeTrial, "require", return_value="it has no clients now"):
+        await put(first, repository, status=1)
+        await put(first, repository, "--accept")
+    assert await weights(cluster, "shop") == [5, 5]
+
+
 async def test_a_full_disk_records_nothing(cluster, repository):
     first, second = cluster
     repository.commit(shop=team_text("shop", 5))
