@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import signal
 from collections.abc import Callable
@@ -41,6 +42,7 @@ READ_TIME: Final = 2.0  # s from the last write until the FIFO is examined
 STABLE_TIME: Final = 5.0  # s after which a script that was started again counts as running
 HANDLING_TIME: Final = 1.0  # s that a script gets for the last line before a reload ends it
 END_TIME: Final = 1.0  # s from SIGTERM to SIGKILL at a reload or stop
+REPETITION_PAUSE: Final = 600.0  # s between two calls of `on_replaced`
 
 
 async def _kill_unless_ended(reader: Running | None, has_ended: asyncio.Event) -> None:
@@ -70,7 +72,7 @@ class KeptFifo:
 
     `open_fifo` raises FifoError. `refusal_reason` returns why a script must not be started again, or "": its
     file may have changed since the configuration was checked. `on_replaced` is called when a repair has
-    replaced a script that has failed or has lost its FIFO.
+    replaced a script that has failed or has lost its FIFO, but at most once in REPETITION_PAUSE.
     """
 
     def __init__(
@@ -90,6 +92,7 @@ class KeptFifo:
         self._refusal_reason = refusal_reason
         self._on_replaced = on_replaced
         self._has_unread_repetition = False  # what `on_replaced` has written may still be in the FIFO
+        self._repeated_at = -math.inf
         self._opening: disk.Job[Fifo] | None = None  # an attempt to open it that a stalled disk has delayed
         self._reader: Running | None = None  # the script, while it runs
         self._last_reader: Running | None = None  # the last run, which may have left a child that reads
@@ -222,6 +225,13 @@ class KeptFifo:
         # A script that ends by itself would be kept busy for ever, and one that never reads would get a full
         # FIFO. A start or reload (`is_vetted`) writes the states anyway.
         if self._reader is not None and not (is_vetted or has_succeeded or self._has_unread_repetition):
+            self._repeat_states()
+
+    def _repeat_states(self) -> None:
+        """A state may be what the script fails at. Without the pause, it would act on it again and again."""
+        now = asyncio.get_running_loop().time()
+        if now >= self._repeated_at + REPETITION_PAUSE:
+            self._repeated_at = now
             self._has_unread_repetition = True
             self._on_replaced()
 

@@ -9,6 +9,7 @@ import pytest
 
 from keepalive_py.config.model import NotifyFifo
 from keepalive_py.config.schema.value_types import Script
+from keepalive_py.notify import kept_fifo
 from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.kept_fifo import KeptFifo
 from keepalive_py.system import registry
@@ -55,4 +56,26 @@ async def test_states_do_not_pile_up_for_a_script_that_never_reads(tmp_path, fai
         kept.repair()
     assert len(starts) == 4
     assert os.read(kept.fifo.descriptor, 100) == b"FAULT\n" + b"again\n" * repetitions
+    kept.close()
+
+
+async def test_a_script_that_fails_at_a_state_does_not_get_it_again_and_again(tmp_path, monkeypatch):
+    def launch(script, on_exit):
+        starts.append(on_exit)
+        return SimpleNamespace(failure="exit status 1", kill=lambda number: None)
+
+    def read_and_fail():
+        lines = os.read(kept.fifo.descriptor, 100) if kept.fifo.has_unread() else b""
+        starts[-1]()
+        kept.repair()
+        return lines
+
+    path, starts = str(tmp_path / "fifo"), []
+    settings = NotifyFifo(path=path, script=Script(("/bin/false",), "reader"))
+    kept = KeptFifo(settings, lambda: Fifo(path, None), launch, lambda _: "", lambda: kept.write("again\n"))
+    kept.write("MASTER\n")
+    assert [read_and_fail() for _ in range(4)] == [b"MASTER\n", b"again\n", b"", b""]
+
+    monkeypatch.setattr(kept_fifo, "REPETITION_PAUSE", 0.0)
+    assert [read_and_fail() for _ in range(2)] == [b"", b"again\n"]
     kept.close()
