@@ -50,6 +50,27 @@ def test_systemd_runs_the_scripts_at_a_stop_and_at_a_restart_only_for_a_removed_
         assert down_after("restart") == ["down.80"]
 
 
+def test_a_restart_runs_quorum_down_if_the_next_daemon_would_not(tmp_path):
+    """A service that starts without its quorum reports no loss, so its address would stay."""
+
+    def down_after(to_port, down="down", **settings):
+        scripts = ('quorum_up "/bin/touch /run/up"', f'quorum_down "/bin/touch /run/{down}"')
+        check = "MISC_CHECK {\nmisc_path /bin/true\n}"
+        text = service(4, 80, "alpha", "omega", "delay_loop 1", *scripts, **settings,
+                       method="NAT", to_port=to_port, each=check)  # fmt: skip
+        node.write("/etc/keepalived/keepalived.conf", text)
+        node.shell("rm -f /run/up /run/down*; systemctl reset-failed; systemctl restart keepalive-py")
+        eventually(node.path("/run/up").exists, within=20, what="quorum_up")
+        return [file.name for file in node.path("/run").glob("down*")]
+
+    with contextlib.closing(Machine("node", tmp_path)) as node:
+        node.write("/etc/default/keepalive-py", f'DAEMON_ARGS="{DEFAULT} --dataplane=nftables"\n')
+        down_after(8080, weights={"a": 1})
+        assert down_after(8080, weights={"a": 2, "b": 1}) == []
+        assert down_after(8081) == ["down"]
+        assert down_after(8081, down="down.other") == ["down"]
+
+
 def test_a_restart_undoes_what_omega_has_done(tmp_path, monkeypatch):
     """With one of three servers down, the weight keeps the quorum, but would not gain it."""
     monkeypatch.setenv("DAEMON_ARGS", DEFAULT)
