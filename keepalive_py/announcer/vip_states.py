@@ -14,7 +14,8 @@ and must have no *blocker*: a reason why this node cannot forward its traffic.
 Two faults only lower a route, because all nodes may share them: a missing learned default route, and a
 service that is *stranded* by a drain and a failure. A withdrawal would then take the address from the clients
 that can still be served, and end the connections of the drained servers. If the routing daemon cannot lower
-routes, the first fault withdraws the address, and the second changes nothing.
+routes, the first fault withdraws the address, and the second changes nothing. The first also withdraws an
+address whose services would lower it anyway.
 
     evaluate
       work queue              picks the addresses whose inputs have changed, or that have a timer
@@ -394,7 +395,10 @@ class VipStates:
         # An eligible address may also be the last resort. With `rule auto` (`at_least` is None), one working
         # service is enough for that. None means that the routing daemon cannot lower the preference.
         may_be_last_resort = lenient_result.answer if has_last_resort else None
-        if may_be_last_resort is Tristate.NO and vip.at_least is None:
+        if has_last_resort and blocker:
+            # Failed services lower the other nodes' routes too, and this node must not share their clients.
+            may_be_last_resort = eligibility(replace(status, blocker=lenient.blocker)).answer
+        elif may_be_last_resort is Tristate.NO and vip.at_least is None:
             may_be_last_resort = eligibility(replace(lenient, at_least=1)).answer
         drain = self._drain_of(address)
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)

@@ -137,6 +137,23 @@ async def test_a_missing_learned_default_route_lowers(mock_daemon, text, other_f
     assert await interface(lb) == "kavip"
 
 
+async def test_without_its_default_route_a_node_does_not_tie_with_those_that_lack_a_service(mock_daemon):
+    lb = await mock_daemon(LEARNS + service() + service(port=81))
+    assert await interface(lb) == "kavip"
+    for server in (A, B):
+        lb.fail(server, service=f"{VIP}:81")
+    assert await interface(lb) == "kadrain"
+    faults = HostFaults(lacking_default_route=frozenset({Family.INET}))
+    node = lb.runtime.components.get(Node)
+    fit = node.fitness
+
+    node.set_fitness(component._find_blockers(lb.balancer.running.config, NO_MARKS, faults, "ipvs")[1])
+
+    assert await interface(lb, 0.5) == "kahold"
+    node.set_fitness(fit)
+    assert await interface(lb, 30) == "kadrain"
+
+
 # ------------------------------------------------------------ a start without the block
 
 
