@@ -212,8 +212,11 @@ def find_running(program: Program) -> Running:
         words = list(filter(None, words))
     elif program.name == OURS:  # the first words are for the interpreter
         names = [os.path.basename(word) for word in words]
-        program_index = next(names.index(name) for name in (OURS, "keepalive_py") if name in names)
-        words = words[program_index + 1 :]
+        # The last name is that of a daemon which starts under it, and has yet to overwrite these words.
+        found = [names.index(name) for name in (OURS, "keepalive_py", KEEPALIVED) if name in names]
+        if not found:
+            raise KeepaliveError(f"{program.name} does not run: only a child of it is left")
+        words = words[found[0] + 1 :]
     directory = os.readlink(f"/proc/{pid}/cwd")  # may exist only in the mount namespace of a unit
     return Running(program, pid, words, directory if os.path.isdir(directory) else "/", own_unit_of(pid))
 
