@@ -24,14 +24,12 @@ from typing import Final, Protocol
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.probing.reactor import Reactor
 from keepalive_py.system import disk, spawner
-from keepalive_py.system.subprocesses import Process, script_environment, start
+from keepalive_py.system.subprocesses import REAL_PYTHON, Process, script_environment, start
 
 __all__ = ["Credentials", "Spawner", "Spawners"]
 
 # Read now, because another release may be installed before a spawner is needed.
 SOURCE: Final = inspect.getsource(spawner).encode()
-# In a virtual environment `sys.executable` is a link, which an installation may remove.
-REAL_PYTHON: Final = os.path.realpath(sys.executable)
 LOADER: Final = f"import os, sys; exec(os.read(int(sys.argv[1]), {spawner.MAX_MESSAGE}))"
 MARSHAL_VERSION: Final = 4  # the installed Python may be newer than the running one
 REAP_TIMEOUT: Final = 0.1  # s

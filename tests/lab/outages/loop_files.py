@@ -49,7 +49,7 @@ EXCEPTIONS = {
     ),
     r" write .*\.fifo$": "A FIFO is a buffer in memory, and is written without blocking.",
     rf" (bind|newfstatat|statx) {HOME}/socket| connect /var/run/dbus/": (
-        "The control socket is bound under the process's umask, and a library connects to D-Bus."
+        "The control socket is bound, and a library connects to D-Bus."
         " Both happen only after the path has answered a job."
     ),
 }
