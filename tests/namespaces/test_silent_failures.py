@@ -41,7 +41,8 @@ OTHERS = """
 global_defs {{;router_id node;enable_snmp_checker;snmp_socket tcp:127.0.0.1:705;}}
 cluster {{;name web;endpoint {etcd};}}
 control {{;listen 127.0.0.1 9650;tokens {home}/tokens;}}
-bgp_announcer {{;prefix 192.0.2.0/24;routing_daemon bird {home}/bird.ctl;uplink left {{;interface up;}};}}
+bgp_announcer {{;prefix 192.0.2.0/24;routing_daemon bird {home}/bird.ctl;uplink left {{;interface up;}}
+state_directory {home}/announcer;}}
 """
 CHECK = "PYTHON_CHECK {{\ncall {0}:check\nuser root\ndelay_loop 0.5\nretry 0\nconnect_timeout 5\n}}\n"
 FUNCTION = f"""
