@@ -37,6 +37,7 @@ ENVIRONMENT: Final = {
     "DEBIAN_FRONTEND": "noninteractive",
 }
 INSTALL: Final = "apt-get install -y --allow-downgrades"
+KEEP_FILES: Final = "-o Dpkg::Options::=--force-confold"  # the manual has this for a downgrade
 NETWORK: Final = f"""
 ip netns add switch
 ip -n switch link add bridge0 up type bridge mcast_snooping 0
@@ -239,7 +240,7 @@ def change_packages(first: Node, second: Node) -> None:
     def go_down_and_up(history: str) -> None:
         pid = first.pid()
         first.run("systemctl disable keepalive-py")
-        perform(f"downgrade {history}", f"{INSTALL} /srv/previous/*.deb")
+        perform(f"downgrade {history}", f"{INSTALL} {KEEP_FILES} /srv/previous/*.deb")
         assert re.search(r"running +0\.10\.0", first.run("keepalive-ctl version"))
         perform(f"upgrade {history}", f"{INSTALL} /srv/present/*.deb")
         assert not re.search(r"running +0\.10\.0", first.run("keepalive-ctl version"))
