@@ -30,6 +30,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import Final, cast
 
 from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
+from keepalive_py.cluster.gateway import EtcdCompacted
 from keepalive_py.cluster.keys import Keys, find_mistakes
 from keepalive_py.cluster.registered_pools import RegisteredPools, endpoint_of, pool_of
 from keepalive_py.cluster.saved_expiries import read_expiries, write_expiries
@@ -237,12 +238,19 @@ class Registrations:
     async def _replay_missed_deregistrations(self, client: EtcdClient) -> None:
         """Read the changes that this node has missed, and remove the servers that they deregister."""
         changes: dict[str, Item] = {}
+
+        async def read_from(revision: int) -> None:
+            async for _, batch in client.watch(revision, SERVERS):
+                changes.update(batch)
+
         if self._missing and self._replay_from:
-            # A watch has no end, so the timeout is normal. It fails if etcd has compacted these revisions.
+            # A watch has no end, so the timeout is normal.
             with contextlib.suppress(TimeoutError, EtcdError):
                 async with asyncio.timeout(REPLAY_TIME):
-                    async for _, batch in client.watch(self._replay_from, SERVERS):
-                        changes.update(batch)
+                    try:
+                        await read_from(self._replay_from)
+                    except EtcdCompacted as error:  # what has happened since is still known
+                        await read_from(error.revision + 1)
         self._replay_from = 0
         for key, item in changes.items():
             name = key.removeprefix(SERVERS)
