@@ -38,6 +38,7 @@ ENVIRONMENT: Final = {
 }
 INSTALL: Final = "apt-get install -y --allow-downgrades"
 KEEP_FILES: Final = "-o Dpkg::Options::=--force-confold"  # the manual has this for a downgrade
+RUNS_LAST_RELEASE: Final = r"running +0\.11\.0"
 NETWORK: Final = f"""
 ip netns add switch
 ip -n switch link add bridge0 up type bridge mcast_snooping 0
@@ -241,9 +242,9 @@ def change_packages(first: Node, second: Node) -> None:
         pid = first.pid()
         first.run("systemctl disable keepalive-py")
         perform(f"downgrade {history}", f"{INSTALL} {KEEP_FILES} /srv/previous/*.deb")
-        assert re.search(r"running +0\.10\.0", first.run("keepalive-ctl version"))
+        assert re.search(RUNS_LAST_RELEASE, first.run("keepalive-ctl version"))
         perform(f"upgrade {history}", f"{INSTALL} /srv/present/*.deb")
-        assert not re.search(r"running +0\.10\.0", first.run("keepalive-ctl version"))
+        assert not re.search(RUNS_LAST_RELEASE, first.run("keepalive-ctl version"))
         assert first.run("systemctl is-enabled keepalive-py", 1) == "disabled"
         perform(f"remove the links {history}", "apt-get remove -y keepalive-py-keepalived")
         assert first.pid() == pid
