@@ -101,6 +101,11 @@ class Case:
         self.site.services_file(node).write_text(text)
         self.succeeds(f"cluster config put {options}", node=node)
 
+    def publish_newer(self, options):
+        """Publish from the second node. What the first runs while it is behind is an unpublished edit."""
+        force = "" if WIKI in self.services.read_text() else " --force"
+        self.publish(self.site.services_file(1).read_text() + "# newer\n", options=options + force)
+
     def with_failing_checks(self):
         return self.services.read_text().replace(f" {PORT} {{\n", f" {PORT} {{\n{FAILING_CHECK}")
 
@@ -286,7 +291,7 @@ def put_of_a_faulty_file(case):
 @guard("cluster")
 def put_of_a_replaced_edit(case):
     case.edit(SERVER, f"{SERVER}weight 2\n")
-    case.publish(case.site.services_file(1).read_text() + "# newer\n")
+    case.publish_newer("--at-once")
     yield
     case.refuses("cluster config put", "has replaced an edit")
 
@@ -296,7 +301,7 @@ def put_on_an_outdated_base(case):
     case.edit("settle_time 0.5", "settle_time 90", case.site.daemons[1].config)
     case.succeeds("reload", node=1)
     yield
-    case.publish(case.site.services_file(1).read_text() + "# newer\n", options="--no-wait")
+    case.publish_newer("--no-wait")
     case.edit(SERVER, f"{SERVER}weight 2\n")
     case.refuses("cluster config put", "is based on version 2")
 
