@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from keepalive_py.config.blocks.virtual_server import ServiceIdentity
 from keepalive_py.config.model import Config, RealServer, VirtualServer
+from keepalive_py.config.schema.value_types import Script
+from keepalive_py.health.events import Event, ServerEvent
 from keepalive_py.health.service_state import ServerState, ServiceState
+from keepalive_py.net import Endpoint
 from keepalive_py.problem import Problem
 from keepalive_py.system.options import Options
 
-__all__ = ["continued_services", "ignored_omega"]
+__all__ = ["Subject", "ignored_omega", "spared_at_restart", "subject_of"]
+
+Subject = tuple[ServiceIdentity, Endpoint | None]  # a real server of a service, or with None the service
 
 
 def ignored_omega(config: Config, options: Options) -> list[Problem]:
@@ -25,42 +30,78 @@ def ignored_omega(config: Config, options: Options) -> list[Problem]:
     return [Problem("omega_ignored", what, where, evidence, remedy)]
 
 
-def continued_services(services: Iterable[ServiceState], files: Config) -> set[ServiceIdentity]:
-    """Return the services with `omega` whose `quorum_down` a daemon with these files will run when it is due.
+def spared_at_restart(services: Iterable[ServiceState], written: Config, files: Config) -> set[Subject]:
+    """Return the services and servers whose down script a daemon with `files` will run when it is due.
 
-    It cannot run one that the files have lost. And a service that starts without its quorum reports no loss.
+    It cannot run a script that the files have lost. And what starts down reports no loss. `written` is the
+    running configuration as its files had it, with each `dns_pool` in place of its members.
     """
+    former = {vs.identity: vs for vs in written.virtual_servers}
     successors = {vs.identity: vs for vs in files.virtual_servers}
-    return {
-        service.vs.identity
-        for service in services
-        if service.vs.omega and _is_continued(service, successors.get(service.vs.identity))
-    }
+    spared: set[Subject] = set()
+    for service in services:
+        identity = service.vs.identity
+        successor = successors.get(identity)
+        if successor is None or not service.vs.omega or _pools(former.get(identity)) != _pools(successor):
+            continue
+        if _keeps_quorum_down(service, successor):
+            spared.add((identity, None))
+            spared.update((identity, endpoint) for endpoint in _continued_servers(service, successor))
+    return spared
 
 
-def _is_continued(service: ServiceState, successor: VirtualServer | None) -> bool:
-    if successor is None:
-        return False
+def subject_of(event: Event) -> Subject:
+    return event.vs.identity, event.rs.endpoint if isinstance(event, ServerEvent) else None
+
+
+def _pools(vs: VirtualServer | None) -> dict[Endpoint, object]:
+    """Return what must stay the same for the members of DNS pools to keep their health and their script."""
+    pools = (rs for rs in vs.real_servers if rs.is_pattern) if vs else ()
+    return {pool.endpoint: (_check_identities(pool), _command(pool.notify_down)) for pool in pools}
+
+
+def _keeps_quorum_down(service: ServiceState, successor: VirtualServer) -> bool:
     script = service.vs.quorum_down
     if script is None or not service.quorum_up:
         return True
-    if successor.quorum_down is None or successor.quorum_down.command != script.command:
+    if _command(successor.quorum_down) != script.command:
         return False
-    if successor.has_dns_pools:  # the files do not show its members, which a restart keeps
-        return True
     former = {server.rs.endpoint: server for server in service.servers}
-    primaries = (rs for rs in successor.real_servers if not rs.is_backup)
-    weight = sum(_weight_at_start(rs, former.get(rs.endpoint)) for rs in primaries)
+    servers = [rs for rs in successor.real_servers if not rs.is_pattern]
+    if successor.has_dns_pools:  # the files do not show its members, which a restart keeps
+        servers += [server.rs for server in service.servers if server.rs.source]
+    weight = sum(_weight_at_start(rs, former.get(rs.endpoint)) for rs in servers if not rs.is_backup)
     return weight >= max(1, successor.quorum - successor.hysteresis)
 
 
+def _continued_servers(service: ServiceState, successor: VirtualServer) -> Iterator[Endpoint]:
+    successors = {rs.endpoint: rs for rs in successor.real_servers}
+    for server in service.servers:
+        rs = server.rs if server.rs.source else successors.get(server.rs.endpoint)
+        if rs is None or _starts_down(rs, server):
+            continue
+        if _command(rs.notify_down) == _command(server.rs.notify_down):
+            yield rs.endpoint
+
+
 def _weight_at_start(rs: RealServer, former: ServerState | None) -> int:
-    """Return what a server will add to the quorum. A check that `former` has too keeps its result."""
-    known = {check.identity() for check in former.rs.checks} if former else set()
-    if any(check.alpha and check.identity() not in known for check in rs.checks):
+    """Return what a server will add to the quorum."""
+    if _starts_down(rs, former):
         return 0
-    if former is None:
-        return rs.weight
-    if not former.serving:
-        return 0
-    return former.weight if rs.weight == former.rs.weight else rs.weight
+    return former.weight if former and rs.weight == former.rs.weight else rs.weight
+
+
+def _starts_down(rs: RealServer, former: ServerState | None) -> bool:
+    """A check that `former` has too keeps its result."""
+    if former and not former.serving:
+        return True
+    known = _check_identities(former.rs) if former else set()
+    return any(check.alpha and check.identity() not in known for check in rs.checks)
+
+
+def _check_identities(rs: RealServer) -> set[tuple[object, ...]]:
+    return {check.identity() for check in rs.checks}
+
+
+def _command(script: Script | None) -> str | None:
+    return script.command if script else None
