@@ -8,8 +8,8 @@
 
 The FULLNAT kernels store the flag and ignore it, so those clients would hang until the weight returns.
 Deleting the server would hang its open connections instead. Their `sh` gives all servers equal shares, and so
-does `rr`. Persistence keeps each client on one server meanwhile, but only on this node, and the change can
-move any client once. When `sh` returns, each client gets its former server again.
+does `rr`. Persistence keeps each client on one server meanwhile, but only on this node, and the change
+moves most clients. When `sh` returns, each client gets its former server again.
 """
 
 from __future__ import annotations

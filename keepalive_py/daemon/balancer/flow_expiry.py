@@ -82,9 +82,10 @@ class _PersistenceNeeds:
         self.keeping: set[ServiceState] = set()  # they should stay
 
     def record(self, service: ServiceState, decision: Decision, *, gains_persistence: bool) -> None:
-        """Persistence that only replaces a hash must keep no client at a server with weight 0."""
+        """Persistence that only replaces a hash should keep no client at a server with weight 0. But the
+        operator has not asked for it, so it must not move the clients of other services."""
         for services, applies in (
-            (self.ending, decision.ends_persistence),
+            (self.ending, decision.ends_persistence and not gains_persistence),
             (self.ejecting, decision.ejects or gains_persistence),
             (self.keeping, decision.keeps_persistence and not gains_persistence),
         ):
