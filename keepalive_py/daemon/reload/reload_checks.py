@@ -343,10 +343,11 @@ def _emptied_includes(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]
     }
     if patterns and unread and running.config is not None and new.config is not None:
         staying = {vs.identity for vs in new.config.virtual_servers}
-        emptied = {vs.identity for vs in new.config.empty_services}
+        emptied = {vs.head for vs in new.config.empty_services}  # they have no protocol
         for vs in running.config.virtual_servers:
-            is_unread = vs.where is not None and vs.where.file not in new.capture.texts
-            if vs.identity not in staying and (is_unread or vs.identity in emptied):
+            blocks = (vs, *vs.real_servers) if vs.head in emptied else (vs,)
+            is_unread = any(each.where and each.where.file in unread for each in blocks)
+            if is_unread and vs.identity not in staying:
                 yield f"`include {patterns[0]}` matches no file, so {service_title(vs)} would be removed"
 
 

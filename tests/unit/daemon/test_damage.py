@@ -258,6 +258,29 @@ def test_a_changed_pattern_may_match_nothing_if_no_service_vanishes(edited):
     assert ("*.cnof` matches no file" in verdict.refusal, verdict.is_tolerable) == (True, True)
 
 
+def test_a_deleted_service_is_not_blamed_on_the_empty_include_of_a_new_one(edited, tmp_path):
+    """A generator writes a file for each service, which includes a file for each server."""
+
+    def write(name, port):
+        text = f"virtual_server 192.0.2.12 {port} {{\nprotocol TCP\ninclude {tmp_path}/{name}.*\n}}\n"
+        (tmp_path / f"conf.d/{name}.conf").write_text(text)
+
+    options, _, _ = edited({"old.1": "real_server 10.0.0.4 80 {\n}\n"})
+    write("old", 80)
+    running = load(options)
+    (tmp_path / "conf.d/old.conf").unlink()
+    (tmp_path / "old.1").unlink()
+    write("new", 81)
+    assert not validate_reload(options, running, load(options)).refusal
+
+
+def test_a_misspelt_pattern_of_servers_is_refused(edited, tmp_path):
+    text = f"virtual_server 192.0.2.12 80 {{\nprotocol TCP\ninclude {tmp_path}/server.*\n}}\n"
+    options, _, running = edited({"server.1": "real_server 10.0.0.4 80 {\n}\n", "conf.d/new.conf": text})
+    (tmp_path / "conf.d/new.conf").write_text(text.replace("server.*", "sever.*"))
+    assert "sever.*` matches no file" in validate_reload(options, running, load(options)).refusal
+
+
 WIEGHT = shop("weight 3", "wieght 3")
 NEW_PASSWORD = main("secret", "another")
 WOULD_FIGHT = {
