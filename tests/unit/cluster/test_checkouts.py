@@ -566,6 +566,19 @@ async def test_accept_waives_a_failed_test_also_after_another_commit(cluster, re
     assert await weights(cluster, "shop") == [5, 5]
 
 
+async def test_accept_waives_the_test_of_the_nodes_own_hold_after_another_edit(cluster):
+    first, _ = cluster
+    edit(first, blog=HARMFUL)
+    with fail_checks_of_the_broken_port([first]):
+        await put(first, status=1)
+    with mock.patch.object(NodeTrial, "require", return_value="it has no clients now"):
+        edit(first, shop=team_text("shop", 4))
+        await put(first, status=1)
+        edit(first, shop=team_text("shop", 5))
+        await put(first, "--accept")
+    assert await weights(cluster, "shop") == [5, 5]
+
+
 async def test_a_full_disk_records_nothing(cluster, repository):
     first, second = cluster
     repository.commit(shop=team_text("shop", 5))
