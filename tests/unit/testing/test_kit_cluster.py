@@ -295,6 +295,16 @@ async def test_only_the_etcd_in_memory_can_be_cut_off(mock_daemon, scripted_serv
         lb.fail_etcd()
 
 
+async def test_a_drain_stays_on_the_node_if_the_etcd_is_real(mock_daemon, scripted_server):
+    """This server is no etcd, so a write to it would fail."""
+    server = await scripted_server("http")
+    lb = await mock_daemon(f"{SERVICE}cluster {{\nendpoint http://127.0.0.1:{server.port}\n}}\n")
+    await lb.drain(A)
+    await lb.expect_service(WEB, {A: 0, B: 1})
+    await lb.undrain(A)
+    await lb.expect_service(WEB, {A: 1, B: 1})
+
+
 @pytest.mark.parametrize(("take_out", "put_back"), [("drain", "undrain"), ("disable", "enable")])
 async def test_the_calls_for_overrides_act_on_all_nodes_as_the_commands_do(cluster, take_out, put_back):
     await getattr(cluster["lb1"], take_out)(A)
