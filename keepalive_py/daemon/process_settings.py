@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.system import log_setup
 from keepalive_py.system.process import OwnProcess
 
 __all__ = ["ProcessSettings", "has_checkers"]
@@ -41,7 +42,10 @@ class ProcessSettings(Component):
 
     async def prepare(self, config: Config) -> None:
         if self.process is not None:
+            former_umask = self.process.umask
             self.process.apply(config.global_defs)
+            if self.process.umask != former_umask:
+                log_setup.OUTPUTS.apply_umask(self.process.umask)
             self.on_applied((self.process.umask, config.global_defs.checker_cpu_affinity))
         if has_checkers(config):
             self._hold_checkers_pid()

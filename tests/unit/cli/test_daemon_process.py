@@ -513,3 +513,13 @@ def test_a_new_log_file_gets_the_umask_of_the_daemon(daemon, option, keyword, ex
     daemon.says("Reload complete")
     assert daemon.log.stat().st_mode & 0o777 == (0o600 if existing else mode)
     assert daemon.stop() == 0
+
+
+def test_a_new_log_file_gets_the_umask_of_a_reload(daemon):
+    daemon.start()
+    daemon.config.write_text(f"global_defs {{\numask 022\n}}\n{daemon.config.read_text()}")
+    daemon.log.unlink()
+    daemon.send(signal.SIGHUP)
+    daemon.says("Reload complete")
+    assert daemon.log.stat().st_mode & 0o777 == 0o644
+    assert daemon.stop() == 0
