@@ -27,8 +27,8 @@ __all__ = [
 
 # The directory that contains this package. A child Python needs it if the package is not installed.
 PACKAGE_PARENT: Final = os.path.realpath(__file__).rsplit("/", 3)[0] or "/"
-# In a virtual environment `sys.executable` is a link, which an installation may remove.
-REAL_PYTHON: Final = os.path.realpath(sys.executable)
+# In a virtual environment `sys.executable` is a link to this one or a copy, which an installation may remove.
+REAL_PYTHON: Final = os.path.realpath(sys._base_executable)  # type: ignore[attr-defined]
 MAX_OUTPUT: Final = 1 << 24  # bytes of each stream
 KILL_TIMEOUT: Final = 1.0  # seconds; a process in an uninterruptible system call does not end
 INHERITED_NICE: Final = os.getpriority(os.PRIO_PROCESS, 0)  # before `checker_priority` changes it

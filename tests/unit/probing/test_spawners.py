@@ -3,8 +3,10 @@
 import asyncio
 import os
 import signal
+import subprocess
 import sys
 import threading
+import venv
 from pathlib import Path
 
 import pytest
@@ -204,6 +206,15 @@ async def test_python_gets_the_path_of_its_libraries_and_scripts_do_not(tmp_path
     outcome = await start(engine.launcher, shell('test -z "$LD_LIBRARY_PATH"'))
     await engine.close()
     assert outcome == SUCCESS
+
+
+def test_the_fallback_python_is_outside_an_environment_with_copies(tmp_path):
+    venv.create(tmp_path, symlinks=False)
+    program = "from keepalive_py.system.subprocesses import REAL_PYTHON; print(REAL_PYTHON, end='')"
+    command = [tmp_path / "bin/python", "-c", program]
+    python = subprocess.check_output(command, env={"PYTHONPATH": subprocesses.PACKAGE_PARENT}, text=True)
+    assert os.access(python, os.X_OK)
+    assert not python.startswith(str(tmp_path))
 
 
 async def test_a_spawner_that_cannot_start_is_named(launcher, monkeypatch):
