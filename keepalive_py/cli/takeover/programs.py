@@ -216,7 +216,7 @@ def find_running(program: Program) -> Running:
         found = [names.index(name) for name in (OURS, "keepalive_py", KEEPALIVED) if name in names]
         if not found:
             raise KeepaliveError(f"{program.name} does not run: only a child of it is left")
-        words = words[found[0] + 1 :]
+        words = words[min(found) + 1 :]
     directory = os.readlink(f"/proc/{pid}/cwd")  # may exist only in the mount namespace of a unit
     return Running(program, pid, words, directory if os.path.isdir(directory) else "/", own_unit_of(pid))
 

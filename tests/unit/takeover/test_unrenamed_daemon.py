@@ -29,6 +29,12 @@ def test_a_daemon_that_is_about_to_take_the_name_keepalived_is_found(start):
     assert programs.find_running(programs.KEEPALIVE_PY).words == ["--log-detail"]
 
 
+def test_an_argument_is_not_taken_for_the_program(start):
+    words = ["-f", "/etc/lb.conf", "--state-directory", "/var/lib/keepalive_py"]
+    start("/usr/sbin/keepalived", *words)
+    assert programs.find_running(programs.KEEPALIVE_PY).words == words
+
+
 def test_the_new_parent_of_an_orphaned_child_is_no_daemon(start):
     start("--system")
     with pytest.raises(KeepaliveError, match="does not run"):
