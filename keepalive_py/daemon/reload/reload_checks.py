@@ -345,9 +345,8 @@ def _emptied_includes(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]
         staying = {vs.identity for vs in new.config.virtual_servers}
         emptied = {vs.head for vs in new.config.empty_services}  # they have no protocol
         for vs in running.config.virtual_servers:
-            blocks = (vs, *vs.real_servers) if vs.head in emptied else (vs,)
-            is_unread = any(each.where and each.where.file in unread for each in blocks)
-            if is_unread and vs.identity not in staying:
+            places = [vs.where, *(rs.where for rs in vs.real_servers if vs.head in emptied)]
+            if vs.identity not in staying and any(place and place.file in unread for place in places):
                 yield f"`include {patterns[0]}` matches no file, so {service_title(vs)} would be removed"
 
 
