@@ -579,6 +579,26 @@ async def test_accept_waives_the_test_of_the_nodes_own_hold_after_another_edit(c
     assert await weights(cluster, "shop") == [5, 5]
 
 
+@pytest.mark.parametrize("weight", [1, 2], ids=["repeated", "corrected"])
+async def test_a_version_that_a_rolled_back_node_refuses_leaves_it_rolled_back(cluster, repository, weight):
+    first, second = cluster
+    repository.commit(wiki=team_text("wiki"))
+    await put(first, repository)
+    await ctl(second, "config", "rollback", "1")
+    await second.advance(3)
+
+    edit(first, wiki=team_text("wiki", weight))
+    word = re.search(r"hold-\w+", await put(first, status=1))[0]
+    await first.advance(10)
+    assert view(first)["newest_version"]["is_complete"]
+    assert (await weights([first], "wiki"), await weights([second], "wiki")) == ([1, 1], [])
+    assert view(first)["nodes"]["lb2"]["version_differs"]
+
+    edit(first, wiki=team_text("wiki", weight))
+    await put(first, "--confirm", word)
+    assert await weights(cluster, "wiki") == [weight, weight]
+
+
 async def test_a_full_disk_records_nothing(cluster, repository):
     first, second = cluster
     repository.commit(shop=team_text("shop", 5))
