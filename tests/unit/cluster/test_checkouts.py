@@ -28,6 +28,7 @@ from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.resource import Call
 from keepalive_py.control.reloads import TrialResult
 from keepalive_py.control.resources import cluster as resources
+from keepalive_py.daemon.reload.reload_checks import Validation
 from keepalive_py.daemon.trial.trial import NodeTrial
 from keepalive_py.errors import KeepaliveError
 
@@ -597,6 +598,16 @@ async def test_a_version_that_a_rolled_back_node_refuses_leaves_it_rolled_back(c
     edit(first, wiki=team_text("wiki", weight))
     await put(first, "--confirm", word)
     assert await weights(cluster, "wiki") == [weight, weight]
+
+
+async def test_the_return_from_a_failed_version_replaces_the_edit_that_it_came_from(cluster):
+    first, second = cluster
+    await run_edit(cluster, first, wiki=team_text("wiki"))
+    with mock.patch.object(second.runtime.life_cycle, "judge", return_value=Validation("not here")):
+        await put(first, "--at-once", "--no-wait")
+        await until(first, lambda: view(first)["newest_version"]["number"] == 3)
+    await first.advance(10)
+    assert await weights([first], "wiki") == []
 
 
 async def test_a_full_disk_records_nothing(cluster, repository):
