@@ -54,10 +54,9 @@ def subject_of(event: Event) -> Subject:
     return event.vs.identity, event.rs.endpoint if isinstance(event, ServerEvent) else None
 
 
-def _pools(vs: VirtualServer | None) -> dict[Endpoint, object]:
-    """Return what must stay the same for the members of DNS pools to keep their health and their script."""
-    pools = (rs for rs in vs.real_servers if rs.is_pattern) if vs else ()
-    return {pool.endpoint: (_check_identities(pool), _command(pool.notify_down)) for pool in pools}
+def _pools(vs: VirtualServer | None) -> list[RealServer]:
+    """Return the `dns_pool` blocks. After any change of them, the members and their health are unknown."""
+    return [rs for rs in vs.real_servers if rs.is_pattern] if vs else []
 
 
 def _keeps_quorum_down(service: ServiceState, successor: VirtualServer) -> bool:
@@ -95,12 +94,8 @@ def _starts_down(rs: RealServer, former: ServerState | None) -> bool:
     """A check that `former` has too keeps its result."""
     if former and not former.serving:
         return True
-    known = _check_identities(former.rs) if former else set()
+    known = {check.identity() for check in former.rs.checks} if former else set()
     return any(check.alpha and check.identity() not in known for check in rs.checks)
-
-
-def _check_identities(rs: RealServer) -> set[tuple[object, ...]]:
-    return {check.identity() for check in rs.checks}
 
 
 def _command(script: Script | None) -> str | None:

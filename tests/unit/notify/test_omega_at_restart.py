@@ -20,7 +20,7 @@ def spared(before, after):
     text = "virtual_server 192.0.2.1 80 {\nprotocol TCP\nomega\n%s}\n"
     written = loaded(text % before).config
     services, _ = start(fill_pools(written, lambda vs, pool: [MEMBER]), 0.0)
-    files = loaded(text % f"alpha\n{after}").config
+    files = loaded(text % after).config
     return {str(endpoint) for _, endpoint in spared_at_restart(services, written, files)}
 
 
@@ -32,20 +32,30 @@ def spared(before, after):
 )
 def test_a_server_that_the_next_daemon_would_not_report_gets_its_script(quorum_down, second):
     before = quorum_down + FIRST + SECOND
-    assert spared(before, before) == {"None", "10.0.0.1:80", "10.0.0.2:80"}
-    assert spared(before, quorum_down + FIRST + second) == {"None", "10.0.0.1:80"}
+    assert spared(before, f"alpha\n{before}") == {"None", "10.0.0.1:80", "10.0.0.2:80"}
+    assert spared(before, f"alpha\n{quorum_down}{FIRST}{second}") == {"None", "10.0.0.1:80"}
 
 
 @pytest.mark.parametrize(
     ("pool", "is_spared"),
     [
         (POOL, True),
-        (POOL.replace("allowed", "min_ttl 9\nallowed"), True),
+        (f"# moved\n{POOL}", True),
+        (POOL.replace("0.0/24", "1.0/24"), False),
+        (POOL.replace("allowed", "weight 0\nallowed"), False),
         (POOL.replace("web.test", "shop.test"), False),
         (POOL.replace("port 80", "port 81"), False),
         (f"quorum 2\n{POOL}", False),
     ],
-    ids=["the same", "another timer", "another name", "another check", "a higher quorum"],
+    ids=[
+        "the same",
+        "another line",
+        "another network",
+        "weight 0",
+        "another name",
+        "another check",
+        "a higher quorum",
+    ],
 )
 def test_a_dns_pool_is_spared_if_its_members_keep_their_health(pool, is_spared):
     expected = {"None", "10.0.0.9:80"} if is_spared else set()
