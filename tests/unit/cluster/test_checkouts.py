@@ -589,7 +589,9 @@ async def test_a_version_that_a_rolled_back_node_refuses_leaves_it_rolled_back(c
     await second.advance(3)
 
     edit(first, wiki=team_text("wiki", weight))
-    word = re.search(r"hold-\w+", await put(first, status=1))[0]
+    output = await put(first, status=1)
+    assert "lb2 runs another text" in output
+    word = re.search(r"hold-\w+", output)[0]
     await first.advance(10)
     assert view(first)["newest_version"]["is_complete"]
     assert (await weights([first], "wiki"), await weights([second], "wiki")) == ([1, 1], [])
