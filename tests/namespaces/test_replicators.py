@@ -388,12 +388,13 @@ def test_all_connections_are_copied_after_an_error(pair: Pair, monkeypatch: pyte
     connect(pair)
     first.add(records(10))
 
-    def fail_once(_limit: int) -> list[bytes]:
+    def fail_once(_virtual):
         monkeypatch.undo()
         raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM))
 
-    monkeypatch.setattr(first.table._events, "read_batch", fail_once)
+    monkeypatch.setattr(first.table, "read_events", fail_once)
     equal(lambda: second.count("received"), 10, within=TIMEOUT, what="copies")
+    assert first.count("lost_events") == 1
 
 
 def held(node: Node) -> list[bytes]:
