@@ -66,21 +66,26 @@ def _keeps_quorum_down(service: ServiceState, successor: VirtualServer) -> bool:
     if _command(successor.quorum_down) != script.command:
         return False
     former = {server.rs.endpoint: server for server in service.servers}
-    servers = [rs for rs in successor.real_servers if not rs.is_pattern]
-    if successor.has_dns_pools:  # the files do not show its members, which a restart keeps
-        servers += [server.rs for server in service.servers if server.rs.source]
+    # The files do not show the members of a `dns_pool`, which a restart keeps.
+    servers = _next_servers(service.servers if successor.has_dns_pools else (), successor).values()
     weight = sum(_weight_at_start(rs, former.get(rs.endpoint)) for rs in servers if not rs.is_backup)
     return weight >= max(1, successor.quorum - successor.hysteresis)
 
 
 def _continued_servers(service: ServiceState, successor: VirtualServer) -> Iterator[Endpoint]:
-    successors = {rs.endpoint: rs for rs in successor.real_servers}
+    successors = _next_servers(service.servers, successor)
     for server in service.servers:
-        rs = server.rs if server.rs.source else successors.get(server.rs.endpoint)
+        rs = successors.get(server.rs.endpoint)
         if rs is None or _starts_down(rs, server):
             continue
         if _command(rs.notify_down) == _command(server.rs.notify_down):
             yield rs.endpoint
+
+
+def _next_servers(running: Iterable[ServerState], successor: VirtualServer) -> dict[Endpoint, RealServer]:
+    """Return the written servers, and those of `running` that pools add. A written server wins."""
+    members = {server.rs.endpoint: server.rs for server in running if server.rs.source}
+    return members | {rs.endpoint: rs for rs in successor.real_servers if not rs.is_pattern}
 
 
 def _weight_at_start(rs: RealServer, former: ServerState | None) -> int:

@@ -60,3 +60,13 @@ def test_a_server_that_the_next_daemon_would_not_report_gets_its_script(quorum_d
 def test_a_dns_pool_is_spared_if_its_members_keep_their_health(pool, is_spared):
     expected = {"None", "10.0.0.9:80"} if is_spared else set()
     assert spared(QUORUM_DOWN + POOL, QUORUM_DOWN + pool) == expected
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [(SETTINGS, {"None", "10.0.0.9:80"}), ("", {"None"}), (f"weight 0\n{SETTINGS}", set())],
+    ids=["the same", "no script", "weight 0"],
+)
+def test_a_written_server_takes_the_place_of_a_member(settings, expected):
+    before = QUORUM_DOWN + POOL
+    assert spared(before, f"{before}real_server 10.0.0.9 80 {{\n{settings}}}\n") == expected
