@@ -602,6 +602,26 @@ async def test_a_version_that_a_rolled_back_node_refuses_leaves_it_rolled_back(c
     assert await weights(cluster, "wiki") == [weight, weight]
 
 
+async def test_a_rollback_outlasts_a_correction_that_fails_its_trial_there(cluster, repository):
+    first, second = cluster
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+    await ctl(second, "config", "rollback", "1")
+    await second.advance(3)
+
+    edit(first, shop=team_text("shop"), blog=HARMFUL)
+    with fail_checks_of_the_broken_port([second]):
+        assert "the blog has no server" in await put(first, status=1)
+    await first.advance(10)
+    assert view(first)["newest_version"]["is_complete"]
+    assert (await weights([first], "shop"), await weights([second], "shop")) == ([5, 5], [1, 1])
+
+    edit(first, shop=team_text("shop"))
+    await put(first)
+    assert await weights(cluster, "shop") == [1, 1]
+    assert not second.runtime.life_cycle.is_rolled_back
+
+
 async def test_the_return_from_a_failed_version_replaces_the_edit_that_it_came_from(cluster):
     first, second = cluster
     await run_edit(cluster, first, wiki=team_text("wiki"))
