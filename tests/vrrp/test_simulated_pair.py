@@ -8,6 +8,7 @@ addresses after each step.
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import re
 import shlex
@@ -219,8 +220,10 @@ class RecordedPair(Pair):
         interval = float(next(iter(re.findall(r"advert_int (\S+)", text)), 1))
         changes = [change for observed in self.observed.values() for change in observed.changes]
         ticks = [(max((at for line, at in changes if " MASTER " in line), default=0.0), interval)]
-        if "vrrp_script" in text or "vrrp_track_process" in text:
+        if "vrrp_script" in text:
             ticks.append((self.actions[0].at, 1.0))
+        if "vrrp_track_process" in text:  # see `pacing.last_tick_within`
+            ticks.append((0.0, 0.5))
         now = time.monotonic()
 
         def distance(wait):
@@ -256,7 +259,9 @@ async def play_simulated(actions, shift):
     files = {name: text.replace("/fifo", "/simulated-fifo") for name, text in files.items()}
     observed = {name: Observed([], [], []) for name in files}
     async with run_pair(files, start=False, strict=False) as pair:
-        origin = actions[0].at
+        # Periodic jobs run at whole or half seconds, so both clocks need the same fraction. It is shifted
+        # too, because the real start was a moment before it was noted.
+        origin = math.floor(actions[0].at) - 1 - shift
 
         def note_changes():
             for name, node in pair.nodes.items():
