@@ -26,7 +26,7 @@ from keepalive_py.control.http import fields
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.resource import Call
-from keepalive_py.control.reloads import TrialResult
+from keepalive_py.control.reloads import ReloadRequest, TrialResult
 from keepalive_py.control.resources import cluster as resources
 from keepalive_py.daemon.reload.reload_checks import Validation
 from keepalive_py.daemon.trial.trial import NodeTrial
@@ -620,6 +620,37 @@ async def test_a_rollback_outlasts_a_correction_that_fails_its_trial_there(clust
     await put(first)
     assert await weights(cluster, "shop") == [1, 1]
     assert not second.runtime.life_cycle.is_rolled_back
+
+
+async def test_put_spares_an_edit_on_trial_on_a_rolled_back_node(cluster, repository):
+    first, second = cluster
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+    await ctl(second, "config", "rollback", "1")
+
+    edit(second, shop=team_text("shop"), wiki=team_text("wiki"))
+    edit(first, shop=team_text("shop"))
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
+        second.runtime.life_cycle.submit(ReloadRequest(trial_seconds=5))
+        await second.advance(3)
+        assert "lb2 runs an edit" in await refused(first)
+        await second.advance(10)
+    assert await weights([second], "wiki") == [1, 1]
+
+
+async def test_a_rollback_is_no_edit_while_its_hold_is_being_saved(cluster, repository):
+    first, second = cluster
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+
+    life_cycle = second.runtime.life_cycle
+    with mock.patch.object(life_cycle._reloader, "verify", side_effect=slow_trial):
+        life_cycle.submit(ReloadRequest(generation=1))
+        await second.advance(3)
+        assert view(first)["nodes"]["lb2"]["version_differs"]
+        edit(first, shop=team_text("shop", 2))
+        await put(first)
+    assert await weights(cluster, "shop") == [2, 2]
 
 
 async def test_the_return_from_a_failed_version_replaces_the_edit_that_it_came_from(cluster):
