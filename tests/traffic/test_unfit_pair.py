@@ -53,6 +53,9 @@ class Pair:
     def wait_master(self, host):
         eventually(lambda: self.masters() == [host], within=30, what=self.daemons[self.a].tail, every=0.05)
 
+    def changes(self, host):
+        return [line for line in self.daemons[host].lines() if "Entering" in line]
+
     def problems(self, host):
         return {each["kind"] for each in self.daemons[host].status()["problems"]}
 
@@ -126,8 +129,14 @@ def test_a_partner_that_cannot_forward_is_no_successor_whatever_its_priority(pai
     pair.a.sysctl("net.ipv4.ip_forward", 0)
     pair.wait_master(pair.b)
     client = Client(str(pair.daemons[pair.b].control))
-    log = pair.daemons[pair.b].lines()
+    # A thread writes the log, so the line can come after the address.
+    eventually(
+        lambda: pair.changes(pair.b)[-1:] == ["(v) Entering MASTER STATE"],
+        within=30,
+        what=pair.daemons[pair.b].tail,
+    )
+    before = pair.changes(pair.b)
     with pytest.raises(RequestRejected, match="no other node has taken over"):
         client.post("/v1/overrides", action="drain", node=True)
-    assert [line for line in pair.daemons[pair.b].lines()[len(log) :] if "Entering" in line] == []
+    assert pair.changes(pair.b) == before
     assert pair.masters() == [pair.b]
