@@ -46,9 +46,9 @@ def repository(tmp_path):
 
 @pytest.fixture
 def form(mock_cluster, tmp_path):
-    async def form(side=SIDE):
-        nodes = list(await mock_cluster(write_installation(tmp_path / "etc", side), "lb1", "lb2"))
-        await until(nodes[0], lambda: all(len(view(node)["nodes"]) == 2 for node in nodes))
+    async def form(side=SIDE, names=("lb1", "lb2")):
+        nodes = list(await mock_cluster(write_installation(tmp_path / "etc", side), *names))
+        await until(nodes[0], lambda: all(len(view(node)["nodes"]) == len(names) for node in nodes))
         return nodes
 
     return form
@@ -636,6 +636,31 @@ async def test_put_spares_an_edit_on_trial_on_a_rolled_back_node(cluster, reposi
         assert "lb2 runs an edit" in await refused(first)
         await second.advance(10)
     assert await weights([second], "wiki") == [1, 1]
+
+
+async def test_the_return_from_a_failed_version_spares_a_rolled_back_node_with_a_trial(form, repository):
+    first, _, third = await form(names=("lb1", "lb2", "lb3"))
+    await put(first, repository)
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+    await ctl(third, "config", "rollback", "1")
+    await third.advance(3)
+
+    # The version passes on lb1 and fails on lb2, while an edit is on trial on lb3.
+    verdicts = [(1, TrialResult()), (2, TrialResult("harmful")), (8, TrialResult())]
+
+    async def watch(*_):
+        return await asyncio.sleep(*verdicts.pop(0))
+
+    edit(first, shop=team_text("shop", 2))
+    with mock.patch.object(NodeTrial, "watch", watch):
+        await put(first, "--no-wait")
+        await until(first, lambda: len(verdicts) == 1)
+        edit(third, shop=team_text("shop"), wiki=team_text("wiki"))
+        third.runtime.life_cycle.submit(ReloadRequest(trial_seconds=8))
+        await first.advance(20)
+    assert view(first)["newest_version"]["is_complete"]
+    assert (await weights([third], "shop"), await weights([third], "wiki")) == ([1, 1], [1, 1])
 
 
 async def test_a_rollback_is_no_edit_while_its_hold_is_being_saved(cluster, repository):
