@@ -7,6 +7,8 @@ from pathlib import Path
 
 from lab.check_site import LIMIT
 
+from keepalive_py.lab.waiting import eventually
+
 PAGE = (Path(__file__).parents[2] / "docs/python-checks.md").read_text()
 SERVER = """
 import http.server, pathlib, sys
@@ -46,7 +48,11 @@ def test_the_guide(site, node):
     node.run(config)
     node.wait_for("127.0.0.11", "failed")
     assert_shows(node.ctl(*why.splitlines()[0].split()[2:]), why)
-    assert "failed: the server is a replica" in node.log.read_text()
+    eventually(
+        lambda: "failed: the server is a replica" in node.log.read_text(),
+        within=LIMIT,
+        what=node.log.read_text,
+    )
 
     site.write("test_checks.py", test)
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider"]

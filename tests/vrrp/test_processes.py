@@ -117,6 +117,11 @@ def changes(pair):
     return [[line for line in node.daemon.lines() if "Entering" in line] for node in (pair.a, pair.b)]
 
 
+def wait_logged(pair, *states):
+    """A thread writes the log, so its line can come after the other signs of a state."""
+    wait(lambda: all(state in "".join(log[-1:]) for state, log in zip(states, changes(pair), strict=True)))
+
+
 def upgrade_in_place(node):
     before = vrrp_pid(node)
     node.daemon._call_and_wait(lambda: node.daemon.send(upgrade.SIGNAL), "Startup complete")
@@ -136,6 +141,7 @@ def test_upgrades_and_reloads_change_no_state(pair):
         (node.directory / "check").write_text("sleep 0.9")
         node.daemon.start()
     pair.wait("MASTER", "BACKUP")
+    wait_logged(pair, "MASTER", "BACKUP")
     before, host = changes(pair), pair.a.record()[2:]
     for number in range(UPGRADES):
         upgrade_in_place((pair.a, pair.b)[number % 2])
@@ -205,6 +211,7 @@ def start_with_bfd(pair):
         node.daemon.start_and_wait()
     wait(lambda: all(node.daemon.status()["servers"]["alive"] for node in (pair.a, pair.b)))
     pair.wait("MASTER", "BACKUP")
+    wait_logged(pair, "MASTER", "BACKUP")
 
 
 @pytest.mark.release
@@ -316,6 +323,7 @@ def test_a_node_that_cannot_add_addresses_or_hear_adverts_is_in_fault(pair):
     pair.wait("FAULT", "FAULT")
     pair.b.space.ip("addr add 10.0.0.2/24 dev eth0")
     pair.wait("FAULT", "MASTER")
+    wait_logged(pair, "FAULT", "MASTER")
     assert changes(pair)[0] == ["(V) Entering FAULT STATE (init)"]
 
 
