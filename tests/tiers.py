@@ -2,7 +2,7 @@
 
 slow        A unit test that `tox` leaves to `tox -e slow`.
 sampled     A slow unit test of which `tox` runs a few cases.
-release     A system test that CI leaves to the release tier.
+release     A test that CI leaves to the release tier.
 real_clock  A test that the test kernel must not run on its virtual clock.
 
 The last two take arguments. `only` and `but` have patterns of the cases that the mark does or does not apply

@@ -8,6 +8,8 @@ import sys
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -35,6 +37,7 @@ def of_tox(environment):
     return collected(re.search(r"{posargs:(.*)}", settings[f"testenv:{environment}"]["commands"])[1])
 
 
+@pytest.mark.release  # too long for CI
 def test_each_case_runs_in_exactly_one_tier():
     unit = {*of_tox("unit"), *of_tox("slow")}  # the first has samples of the second
     in_ci = [*unit, *of_tox("serving"), *of_system_suites("ci")]

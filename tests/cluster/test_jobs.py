@@ -25,6 +25,7 @@ SCRIPTS = [
 ]  # fmt: skip
 
 
+@pytest.mark.release(only=["pair"])  # CI has other cases
 @pytest.mark.parametrize("kind", KINDS)
 def test_each_success_has_its_effect(kind, tmp_path):
     with contextlib.closing(Site(tmp_path, kind)) as site:
@@ -86,6 +87,7 @@ def test_the_drain_that_the_package_advises_works_with_a_daemon_that_needs_a_res
         site.wait_served(dict.fromkeys(VIPS, 1))
 
 
+@pytest.mark.release  # too long for CI
 def test_the_known_peers_and_a_kept_list_of_0_9_survive_an_upgrade_and_the_way_back(tmp_path):
     released = Installation(tmp_path / "venv", "22a717c").bin
     with contextlib.closing(Site(tmp_path, "pair", (released, None))) as site:

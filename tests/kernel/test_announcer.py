@@ -160,6 +160,7 @@ def test_a_neighbour_that_does_not_answer_wakes_the_announcer_at_once(home: Name
     home.run(monitor())
 
 
+@pytest.mark.release  # too long for CI
 def test_an_uplink_stays_down_while_the_kernel_looks_for_its_neighbour_again(home: Namespace) -> None:
     home.ip("link add d0 type dummy", "link set d0 arp on up", "addr add 10.0.0.1/24 dev d0")
     for name, value in {"retrans_time_ms": 50, "mcast_solicit": 1}.items():

@@ -286,7 +286,7 @@ def test_a_reset_of_a_shared_server_ends_its_connection_in_ipvs(chain, version):
     assert not [source for source, _ in established_in_ipvs(chain) if source.endswith(":23000")]
 
 
-@pytest.mark.release(only=["nftables"])  # CI has the other cases
+@pytest.mark.release  # too long for CI
 def test_ten_thousand_connections_to_two_services_of_one_server(chain):
     """Each port is used for both."""
     for first in range(1024, 6024, 250):

@@ -70,7 +70,7 @@ def started_again(daemon: Traced, interruption: Callable[[Traced], None]) -> lis
     return daemon.lines()[before:]
 
 
-@pytest.mark.release(only=["upgrade"])  # CI has an upgrade in place under traffic
+@pytest.mark.release(but=["kill -9"])  # CI has this case, and an upgrade in place under traffic
 @pytest.mark.parametrize(
     ("interruption", "options"),
     [(stop_and_start, ("-I",)), (kill_and_start, ()), (upgrade_in_place, ())],

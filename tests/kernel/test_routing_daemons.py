@@ -133,7 +133,7 @@ def one(request: pytest.FixtureRequest, preload: Preload) -> Iterator[OneNode]:
             made.close()
 
 
-@pytest.mark.release(only=["bird"])  # CI has the other routing daemon
+@pytest.mark.release(but=["frr"])  # CI has other cases
 def test_an_address_is_announced_drained_and_withdrawn(one: OneNode) -> None:
     one.start()
     tail = one.daemon.tail

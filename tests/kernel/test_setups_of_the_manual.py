@@ -40,6 +40,7 @@ def section(page, heading):
     return text
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.real_clock  # the manual's commands expect the sync daemon to be quicker than a person
 def test_each_example_has_its_output(tmp_path):
     steps = (

@@ -13,6 +13,7 @@ pytestmark = pytest.mark.real_clock  # floods
 STRAY_DATAGRAMS, UNFINISHED_HANDSHAKES, UDP_FLOWS = map(generate, (13, 14, 16))
 
 
+@pytest.mark.release(only=["nftables*"])  # CI has other cases
 @pytest.mark.parametrize(
     ("dataplane", "histories"),
     [("nftables", [STRAY_DATAGRAMS, UNFINISHED_HANDSHAKES]), ("ipvs", [UDP_FLOWS])],

@@ -199,6 +199,7 @@ def test_an_upgrade_keeps_state_timers_and_connections(node, replace):
     print(f"{client.reply_count()} requests answered, none failed")
 
 
+@pytest.mark.release  # too long for CI
 def test_no_name_of_the_features_with_a_kernel_is_lost(tmp_path):
     command = ["unshare", "-n", sys.executable, "-m", "releases.observed", tmp_path, "full"]
     output = subprocess.check_output(command, text=True, env={**os.environ, "PYTHONPATH": str(HERE.parent)})

@@ -115,6 +115,7 @@ def test_lists_admit_and_deny_clients_of_both_families(chain):
     assert "keepalive_py_access" not in firewall.tables(chain.node)
 
 
+@pytest.mark.release(only=["emptied"])  # CI has other cases
 @pytest.mark.parametrize("accident", ["emptied", "deleted"])
 def test_a_restart_keeps_a_lost_allow_list_until_it_is_taken_off(chain, accident):
     chain.add_clients(4, NUMBERS)

@@ -37,12 +37,13 @@ def wait_critical(site, kind):
     return eventually(matching, within=TIMEOUT, what=site.tails, every=0.3)[0]
 
 
+@pytest.mark.release(but=["9"])  # CI has other cases
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_generated_history(seed):
     assert play(replace(generate(seed), incidents=())).violations == []
 
 
-@pytest.mark.release(only=["15*"])  # takes 40 s for each case; CI has others of the kind
+@pytest.mark.release(but=["4-no_route_back-*"])  # CI has other cases
 @pytest.mark.parametrize(
     ("seed", "incident", "alert"),
     [
@@ -57,8 +58,7 @@ def test_a_fault_that_fails_clients_pages(seed, incident, alert):
     assert any(alert in check for check in record.counts), record.counts
 
 
-# Takes 40 s for each case; CI has others of the kind.
-@pytest.mark.release(only=["new_groups", "scan", "flood"])
+@pytest.mark.release  # too long for CI
 @pytest.mark.parametrize("incident", ["blinking_default", "new_groups", "scan", "flood"])
 def test_a_harmless_incident_fails_no_client_and_pages_nobody(incident):
     history = generate(4).without_steps(incident)
@@ -84,7 +84,7 @@ def test_the_oracle_notices_a_route_that_stays():
     assert {each.kind for each in violations} == {"wrong route", "failed client"}
 
 
-@pytest.mark.release(only=["any"])  # CI has generated histories, and a case of this kind
+@pytest.mark.release  # too long for CI
 @pytest.mark.parametrize("rule", ["names", "any"])
 def test_a_failing_port_costs_its_neighbour_nothing(start, rule):
     losses = neighbour_losses(start("bird-rendered", rule=rule, nodes=3))
@@ -163,6 +163,7 @@ def test_a_silent_routing_daemon_fails_the_wait(start):
     assert (done.returncode, "(bird does not answer)" in done.stderr) == (1, True), done
 
 
+@pytest.mark.release(only=["*-True-router id*", "frr-*"])  # CI has other cases
 @pytest.mark.parametrize(
     ("router", "is_asked", "line"),
     [

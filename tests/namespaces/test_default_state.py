@@ -98,6 +98,7 @@ def leave_state(box, command):
     return box.run(CONTENT)
 
 
+@pytest.mark.release(but=["another file"])  # CI has other cases
 @pytest.mark.parametrize(
     ("first", "second"),
     [
@@ -135,6 +136,7 @@ def test_another_name_of_the_same_file_keeps_the_directory(box):
     assert "192.0.2.11" in box.run(f"{CTL} overrides")
 
 
+@pytest.mark.release  # too long for CI
 def test_the_problem_outlasts_an_upgrade_and_its_remedy_cures_it_for_good(box):
     leave_state(box, DAEMON)
     box.run(f"mv {CONFIG} /run/renamed.conf")

@@ -23,6 +23,7 @@ def run(setup, method="NAT", version=4, noise=scanners.QUIET):
     return generated_setups.run_setup("nftables", setup, method, version, noise, Random(0))
 
 
+@pytest.mark.release(only=["NAT-4"])  # CI has other cases
 @pytest.mark.parametrize(("method", "version"), [("NAT", 4), ("FNAT", 6)])
 def test_the_rule_that_drops_icmp_errors_is_named_and_its_remedy_works(tmp_path, method, version):
     with closing(Farm(tmp_path, method, version, "nftables")) as farm:

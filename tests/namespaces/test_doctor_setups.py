@@ -36,11 +36,13 @@ PREFIX_OF_ANOTHER_SUBNET = Setup(
 )
 
 
+@pytest.mark.release(only=["*NAT*", "*server*", "SYNs*", "a backup*"])  # CI has other cases
 @pytest.mark.parametrize("name", [name for name, setup in WORKING.items() if not setup.needs_ipvs])
 def test_a_working_setup_keeps_its_address_and_raises_nothing_critical(tmp_path, name):
     check_working(tmp_path, name)
 
 
+@pytest.mark.release(only=["*address*", "*server*", "a published port"])  # CI has other cases
 @pytest.mark.parametrize("name", [name for name, setup in MISTAKES.items() if not setup.needs_ipvs])
 def test_a_mistake_is_named_and_leaves_a_master(tmp_path, name):
     check_mistake(tmp_path, name)
@@ -87,6 +89,7 @@ def test_a_prefix_on_lo_does_not_hide_a_true_second_master(tmp_path, setup, deni
     assert (result["state"], result["cause"]["kind"]) == ("critical", "vrrp_second_master")
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.parametrize("first", [0, 5])
 def test_the_verdict_on_a_generated_change_is_that_of_the_clients(first):
     results = run_cases("nftables", range(first, first + 5))

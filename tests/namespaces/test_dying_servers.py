@@ -30,6 +30,7 @@ def dataplane():
     return "nftables"
 
 
+@pytest.mark.release(only=["ignores clients"])  # CI has other cases
 @pytest.mark.parametrize("fault", ["denies clients", "ignores clients"])
 def test_a_server_that_answers_only_the_node_is_ejected_and_tried_again(make_pool, fault):
     pool = make_pool()
@@ -43,6 +44,7 @@ def test_a_server_that_answers_only_the_node_is_ejected_and_tried_again(make_poo
     assert [each for each in results if each.has_failed] == []
 
 
+@pytest.mark.release(but=["4-FNAT"])  # CI has other cases
 @pytest.mark.parametrize("method", ["NAT", "FNAT"])
 @pytest.mark.parametrize("version", [4, 6])
 def test_a_client_that_moves_while_its_old_entry_is_deleted_keeps_its_connection(make_pool, method, version):
@@ -70,6 +72,7 @@ def test_a_client_that_moves_while_its_old_entry_is_deleted_keeps_its_connection
     assert sorted(served_after_deletion() for _ in range(2))[-1] == (1, b"rs1")
 
 
+@pytest.mark.release(only=["toa*"])  # CI has other cases
 @pytest.mark.parametrize("block", ["toa {\ninsert {\n}\n}\n", "flowtable {\n}\n"])
 def test_redispatch_works_beside_other_features_and_after_a_flush(make_pool, block):
     pool = make_pool("FNAT")
@@ -150,12 +153,14 @@ def test_a_rack_of_most_servers_costs_no_connection():
     assert min(off) > 0
 
 
+@pytest.mark.release  # too long for CI
 def test_a_stopped_daemon_and_a_slow_pool_cost_no_more_than_without_the_keyword():
     faults = Fault(1, 4, "silent", (0,)), Fault(5, 4, "slow", tuple(range(7)))
     off, on = compare(real.play, History(tuple(range(7)), 10, 8, faults, stops=((0.5, 8),)))
     assert max(on) < min(off)
 
 
+@pytest.mark.release(only=["19"])  # CI has other cases
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP])
 def test_nothing_is_held_back_without_a_running_daemon(make_pool, end):
     pool = make_pool()
@@ -169,6 +174,7 @@ def test_nothing_is_held_back_without_a_running_daemon(make_pool, end):
     assert answers == {("ConnectionRefusedError", 0), ("rs2", 0)}
 
 
+@pytest.mark.release(but=["1"])  # CI has other cases
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KEEPALIVE_HISTORIES", 3))))
 def test_loss_and_ill_behaved_clients_eject_no_healthy_server(make_pool, seed):
     chance = random.Random(seed)

@@ -72,6 +72,7 @@ def replacements(daemon, title):
     return [each["what"] for each in problems if each["kind"] in kinds and each["where"].startswith(title)]
 
 
+@pytest.mark.release(but=["*-hung-vrrp", "*-end-replication"])  # CI has other cases
 @pytest.mark.parametrize("package", PARTS)
 @pytest.mark.parametrize(("number", "word"), [(signal.SIGSTOP, "hung"), (signal.SIGKILL, "end")])
 def test_a_child_is_reported_and_replaced(chain, package, number, word):

@@ -23,7 +23,7 @@ TWO_STARTS = "[Unit]\nStartLimitIntervalSec=1h\nStartLimitBurst=2\n"
 TAKEN_OVER = "[Service]\nExecStopPost=\nExecStopPost=/bin/true\n"
 
 
-@pytest.mark.release(but=["rendered"])
+@pytest.mark.release  # too long for CI
 @pytest.mark.parametrize("unit", ["shipped", "rendered", "taken_over"])
 def test_addresses_stay_through_a_crash_and_go_if_no_daemon_comes(unit, tmp_path):
     with contextlib.closing(Machine("node", tmp_path)) as node:

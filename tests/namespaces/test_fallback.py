@@ -116,6 +116,7 @@ def test_an_address_is_given_up_only_if_all_its_services_are_closed(chain, servi
     assert (f"cannot forward {VIP[4]}" in answer) == is_given_up
 
 
+@pytest.mark.release(only=["0.10.0"])  # CI has other cases
 @pytest.mark.parametrize("has_record", [True, False], ids=["this release", "0.10.0"])
 def test_no_ban_reload_or_boot_closes_a_service_that_has_run(chain, has_record):
     chain.run(WEB)

@@ -10,6 +10,7 @@ ROWS = (
 )
 
 
+@pytest.mark.release(only=["FULLNAT"])  # CI has other cases
 @pytest.mark.parametrize("row", ROWS, ids=("FULLNAT", "NAT"))
 def test_features_work_together(row):
     trial.run(rows.parse(row.split()))

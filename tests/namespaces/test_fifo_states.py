@@ -33,6 +33,7 @@ def test_a_script_that_was_replaced_learns_that_the_node_is_master(tmp_path):
             )
 
 
+@pytest.mark.release(only=["upgrade"])  # CI has other cases
 @pytest.mark.parametrize("cause", ["upgrade", "crash"])
 def test_a_script_that_starts_again_without_a_reload_learns_every_state(tmp_path, cause):
     def states():

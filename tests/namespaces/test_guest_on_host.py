@@ -121,6 +121,7 @@ def test_clean_up_leaves_the_host_as_it_was(chain):
     assert chain.ctl("clean-up", "--state-directory", state) == ""
 
 
+@pytest.mark.release(only=["True"])  # CI has other cases
 @pytest.mark.parametrize("is_drained", [False, True])
 def test_clean_up_leaves_an_adopted_address_and_announces_none_again(chain, is_drained):
     state, vip = str(chain.daemon.directory / "state"), "192.0.2.77"

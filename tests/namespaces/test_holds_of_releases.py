@@ -57,6 +57,7 @@ def node(release, tmp_path):
             node.daemon.stop()
 
 
+@pytest.mark.release(only=["6e4e183"])  # CI has other cases
 @pytest.mark.parametrize("release", ["6e4e183", "7f074a8"])
 def test_a_pin_becomes_a_hold_on_the_files_that_the_rollback_has_undone(node):
     node.reload(service(80, 2))

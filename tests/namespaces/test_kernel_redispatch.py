@@ -61,6 +61,7 @@ def syn_timeouts(pool):
     return [session.timeout for session in sample if session.state == "SYN_SENT"]
 
 
+@pytest.mark.release(only=["NAT-*"])  # CI has other cases
 @pytest.mark.parametrize(("method", "version", "linear_timeouts"), [("NAT", 4, 0), ("FNAT", 6, 4)])
 def test_a_stopped_daemon_costs_the_clients_of_a_silent_server_nothing(
     make_pool, method, version, linear_timeouts
@@ -79,6 +80,7 @@ def test_a_stopped_daemon_costs_the_clients_of_a_silent_server_nothing(
     require_loadable(pool)
 
 
+@pytest.mark.release(only=["FNAT"])  # CI has other cases
 @pytest.mark.parametrize("method", ["NAT", "FNAT"])
 def test_a_slow_pool_serves_every_client_within_its_limit(make_pool, method):
     """A client that is scheduled again takes no second slot of `max_connections`."""
@@ -100,6 +102,7 @@ def test_a_server_that_has_answered_late_keeps_its_next_clients(make_pool):
     assert sorted(answers[2:]) == ["rs1", "rs2"]
 
 
+@pytest.mark.release(only=["NAT"])  # CI has other cases
 @pytest.mark.parametrize("method", ["NAT", "FNAT"])
 def test_a_prompt_answer_ends_the_exemption_of_a_server(make_pool, method):
     def slow_set():
@@ -117,6 +120,7 @@ def test_a_prompt_answer_ends_the_exemption_of_a_server(make_pool, method):
         assert "10.2.0.1" not in slow_set()
 
 
+@pytest.mark.release(only=["NAT"])  # CI has other cases
 @pytest.mark.parametrize("method", ["NAT", "FNAT"])
 def test_a_late_answer_just_after_a_repeated_syn_is_not_prompt(make_pool, method, monkeypatch):
     """Both SYNs go to one server, which becomes known as slow between them."""
@@ -136,6 +140,7 @@ def test_a_late_answer_just_after_a_repeated_syn_is_not_prompt(make_pool, method
         assert "10.2.0.11" in pool.node.output(["nft", f"list set {slow_set}"])
 
 
+@pytest.mark.release(only=["FNAT"])  # CI has other cases
 @pytest.mark.parametrize("method", ["NAT", "FNAT"])
 def test_a_server_that_stays_slow_stays_exempt(make_pool, method):
     slow_set = "inet keepalive_py_timeouts slow4"
@@ -172,6 +177,7 @@ def test_the_third_entry_of_a_client_has_the_usual_timeout(make_pool):
         eventually(lambda: any(left > 100 for left in syn_timeouts(pool)), within=20, what="a lasting entry")
 
 
+@pytest.mark.release(but=["persistence*"])  # CI has other cases
 @pytest.mark.parametrize("lines", ["syn_proxy", "persistence_timeout 60", "lvs_sched mh"])
 def test_a_syn_that_cannot_get_another_server_keeps_its_timeout(make_pool, lines):
     pool = make_pool("FNAT")

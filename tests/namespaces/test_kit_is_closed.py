@@ -162,6 +162,7 @@ def observe(tmp_path, fixture, leak=""):
         ]
 
 
+@pytest.mark.release(but=["live_daemon"])  # CI has other cases
 @pytest.mark.parametrize("fixture", everything.FIXTURES)
 def test_a_file_with_everything_has_no_effect_on_the_host(fixture, tmp_path):
     assert observe(tmp_path, fixture) == []

@@ -55,6 +55,7 @@ def expect_to_stay(site):
     assert site.serves_all(80)
 
 
+@pytest.mark.release(only=["bird-*"])  # CI has other cases
 def test_a_node_stays_while_the_other_has_no_session_or_no_routing_daemon(site):
     wait_may_stop(site, True)
     tell_switch(site, "disable bgp2")

@@ -10,6 +10,7 @@ from keepalive_py.lab.waiting import eventually
 LOWERS = "routing_daemon bird\nlocal_as 65101\npeer tor {\naddress 10.0.1.1\nremote_as 65000\n}"
 
 
+@pytest.mark.release(but=["-kahold"])  # CI has other cases
 @pytest.mark.parametrize(
     ("way_out", "meanwhile"), [("", "kahold"), (LOWERS, "kadrain"), ("announce_without_default_route", "")]
 )

@@ -69,6 +69,7 @@ def forget_first_client(site):
     site.node.output(["conntrack", "-F"], limit=120)
 
 
+@pytest.mark.release  # too long for CI
 def test_the_service_that_is_short_of_ports_gets_shorter_timeouts(site):
     site.run(configuration(FIXED, addresses=1))
     forget_first_client(site)

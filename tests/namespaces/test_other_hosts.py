@@ -39,6 +39,7 @@ def allowed_policy():
     return os.SCHED_RR | os.SCHED_RESET_ON_FORK
 
 
+@pytest.mark.release(only=["MUSL-*"])  # CI has other cases
 @pytest.mark.parametrize(("host", "numbers"), [("MUSL", (44, 45)), ("OLD_BUILD", (44,))])
 def test_it_becomes_master_and_upgrades_by_the_signal_of_any_sender(host, numbers, tmp_path, monkeypatch):
     environment = other_hosts.environment(tmp_path, getattr(other_hosts, host))

@@ -49,6 +49,7 @@ def haproxy(tmp_path):
             process.terminate()
 
 
+@pytest.mark.release  # too long for CI
 async def test_no_plain_commands_serve_a_server_that_haproxy_keeps_out(haproxy, tmp_path):
     def state():
         row = next(csv.DictReader(haproxy("show stat").splitlines()))

@@ -92,6 +92,7 @@ class TaggedSite(Site):
         return [each for each in self.daemons[1].status()["problems"] if each["kind"] == kind]
 
 
+@pytest.mark.release(but=["bird-eBGP", "frr-iBGP"])  # CI has other cases
 @pytest.mark.parametrize("switch_as", [65000, 65101], ids=["eBGP", "iBGP"])
 @pytest.mark.parametrize("kind", ["bird", "frr"])
 def test_the_lines_of_the_manual_lower_a_route_and_keep_it(kind, switch_as):

@@ -30,6 +30,7 @@ def run_python(*words, cwd, niceness=0):
     return done.stdout
 
 
+@pytest.mark.release  # too long for CI
 def test_the_test_suite():
     assert "24 passed" in run_python(
         "-m", "pytest", "-p", "no:cacheprovider", cwd=source_of(LAST_RELEASE) / "examples/testing"
@@ -94,7 +95,7 @@ def test_the_release_stays_if_this_checkout_would_not_start(tmp_path):
         require_refusal(daemon, "cannot open the log file")
 
 
-@pytest.mark.release(but=["85abbdf", BEFORE_UPGRADES_IN_PLACE])  # CI has the first and the last of them
+@pytest.mark.release(but=[BEFORE_UPGRADES_IN_PLACE])  # CI has other cases
 @pytest.mark.parametrize("release", [release for release in RELEASES if release != LAST_RELEASE])
 def test_an_older_daemon_is_told_to_restart(release, tmp_path):
     with released_daemon(release, tmp_path) as daemon:

@@ -31,17 +31,23 @@ from lab.site import service
 from keepalive_py.lab.waiting import equal, eventually
 
 
-# CI has other cases of these remedies.
+# CI has one case for most kinds of remedy.
 @pytest.mark.release(
-    only=[
-        "a rule that drops ICMP*",
-        "the policy FORWARD*",
-        "the policy of forward, with*",
-        "forwarding in a named namespace, by*",
-        "no IPv6 default*",
-        "NAT without a return route, on*",
-        "FULLNAT without a return route, on*",
-        "a hidden address",
+    but=[
+        "forwarding",
+        "no default route",
+        "a black hole for a server",
+        "strict rp_filter",
+        "no virtual address",
+        "a prefix on lo",
+        "a rule that drops the requests",
+        "the policy of forward",
+        "a rule of iptables",
+        "NAT without a return route",
+        "the server's firewall",
+        "a deny list",
+        "an allow list",
+        "a limit",
     ]
 )
 @pytest.mark.parametrize("name", names("nftables"))

@@ -119,6 +119,7 @@ def test_a_balancer_answers_dumps_and_reloads(chain, package, change):
     assert daemon.stop() == 0
 
 
+@pytest.mark.release(but=["another_version"])  # CI has other cases
 @pytest.mark.parametrize("change", [delete, another_version, break_modules])
 def test_a_node_with_only_vrrp_keeps_its_address_and_refuses_clearly(chain, package, change):
     daemon = chain.daemon

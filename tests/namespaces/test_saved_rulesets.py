@@ -46,6 +46,7 @@ def servers_of(chain, clients):
     return {each: ask(chain.connect(VIP[6], source=(each, 0)))[0] for each in clients}
 
 
+@pytest.mark.release  # too long for CI
 def test_a_node_with_every_feature(tmp_path):
     tables = {name.removeprefix("keepalive_py_") for name in run_trial(tmp_path, 0, "nftables")}
     assert tables >= {

@@ -58,6 +58,7 @@ def test_a_route_that_cannot_be_lowered_is_withdrawn(lab, tmp_path, lines, expec
     equal(route, expected, within=TIMEOUT, what=daemon.tail)
 
 
+@pytest.mark.release  # too long for CI
 def test_under_systemd_a_restart_moves_nothing_and_a_stop_or_removal_lowers(tmp_path):
     rendered = "routing_daemon bird\nlocal_as 65101\npeer tor {\naddress 10.0.1.1\nremote_as 65000\n}\n"
     with contextlib.closing(Machine("node", tmp_path)) as node:

@@ -40,6 +40,7 @@ def serves_throughout(pair, line, services=tuple(VIPS)):
         return process.returncode, process.stderr.read()
 
 
+@pytest.mark.release(only=["--vip*"])  # CI has other cases
 @pytest.mark.parametrize("target", ["--node", f"--vip {VIPS['shop']}"])
 def test_without_a_successor_a_plain_drain_is_refused_and_loses_no_client(pair, target):
     drain_the_peer(pair)
@@ -64,6 +65,7 @@ def test_force_needs_no_successor_and_nor_does_a_node_that_serves_nothing(pair):
     assert reasons(pair, 0) == ["job", "job2"]
 
 
+@pytest.mark.release  # too long for CI
 def test_a_refusal_names_the_instances_that_have_moved(tmp_path):
     with contextlib.closing(Site(tmp_path, "new-pair")) as pair:
         assert pair.command(1, f"drain --vip {VIPS['blog']}").returncode == 0
@@ -118,6 +120,7 @@ def test_a_later_failure_of_the_successor_leaves_the_drain(pair):
     assert reasons(pair, 1) == ["job"]
 
 
+@pytest.mark.release  # too long for CI
 def test_a_master_that_has_never_heard_its_peer_needs_a_successor_too(tmp_path):
     with contextlib.closing(Site(tmp_path, "new-pair")) as pair:
         drain_the_peer(pair)
@@ -131,6 +134,7 @@ def test_a_master_that_has_never_heard_its_peer_needs_a_successor_too(tmp_path):
         pair.wait_served(dict.fromkeys(VIPS, 1))
 
 
+@pytest.mark.release  # too long for CI
 def test_an_instance_that_is_still_starting_needs_a_successor(pair):
     pair.daemons[1].stop()
     daemon = pair.daemons[0]

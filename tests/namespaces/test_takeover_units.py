@@ -90,6 +90,7 @@ def problems(node):
     return json.loads(node.call("keepalive-ctl status --json")[1])["problems"]
 
 
+@pytest.mark.release  # too long for CI
 def test_each_need_of_a_script_is_met_after_a_takeover_and_named_without_one(node):
     def failed():
         node.wait("rm /run/done")
@@ -137,6 +138,7 @@ def test_each_need_of_a_script_is_met_after_a_takeover_and_named_without_one(nod
     )
 
 
+@pytest.mark.release  # too long for CI
 def test_options_environment_hooks_and_bound_units_of_a_unit_like_that_of_rhel(node):
     node.write("/etc/systemd/system/keepalived.service", RHEL_UNIT)
     node.write("/etc/systemd/system/keepalived.service.d/override.conf", OVERRIDE)

@@ -168,6 +168,7 @@ class Network(contextlib.ExitStack):
             machine.output(["tc", "qdisc", "add", "dev", port, "root", "pfifo", "limit", "0"])
 
 
+@pytest.mark.release(only=["frr-4-*"])  # CI has other cases
 @pytest.mark.parametrize(("version", "switch_as"), [(4, 65000), (4, NODE_AS), (6, 65000)])
 @pytest.mark.parametrize("kind", PROCESSES)
 def test_each_direction_leaves_a_silent_link(kind, version, switch_as):

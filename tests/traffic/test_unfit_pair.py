@@ -94,6 +94,7 @@ def test_a_fit_partner_takes_over_in_spite_of_nopreempt(pair):
     pair.wait_master(pair.b)
 
 
+@pytest.mark.release(but=["another address"])  # CI has other cases
 @pytest.mark.parametrize(
     ("services", "addresses", "program"),
     [

@@ -318,6 +318,7 @@ async def test_mistakes_in_an_address_are_explained_without_its_password(tmp_pat
         await Control(tmp_path / "absent").get("vrrp")
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 @pytest.mark.needs("openssl")
 @pytest.mark.parametrize("by_https", [False, True])

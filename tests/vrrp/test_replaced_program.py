@@ -67,7 +67,7 @@ def take_over(node: Node) -> KeepalivePy:
     return ours
 
 
-@pytest.mark.release(only=["routes"])  # CI has the other cases
+@pytest.mark.release(only=["routes", "IPv6"])  # CI has the other case
 @pytest.mark.parametrize(
     ("options", "address"),
     [(ROUTING, "10.0.0.100/24"), ("use_vmac", "10.0.0.100/32"), ("version 3", "fd00::100/64")],

@@ -33,6 +33,7 @@ HISTORIES = {
 }
 
 
+@pytest.mark.release(but=["0"])  # CI has other cases
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_generated_history_breaks_no_promise(seed):
     history = generate(seed)

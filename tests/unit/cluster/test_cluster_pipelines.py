@@ -21,6 +21,7 @@ SAFEGUARDS = {
 }
 
 
+@pytest.mark.release(but=["0"])  # CI has other cases
 @pytest.mark.parametrize("seed", range(2))
 async def test_a_history_breaks_no_promise(seed):
     assert (await play(generate(seed))).violations == []

@@ -8,6 +8,7 @@ from keepalive_py.cluster.decisions import mutations, turns
 from keepalive_py.pools import expiries
 
 
+@pytest.mark.release(but=["[0-4]"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(60))
 def test_no_history_has_a_violation(seed):

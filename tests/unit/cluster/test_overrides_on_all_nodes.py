@@ -390,6 +390,7 @@ def many(count):
     return [f"10.1.{number // 250}.{number % 250 + 1}:80" for number in range(count)]
 
 
+@pytest.mark.release  # too long for CI
 async def test_one_command_takes_a_thousand_servers(nodes):
     servers = many(1000)
     _, lb1, lb2 = await nodes(service([A, *servers], check="") + BGP)

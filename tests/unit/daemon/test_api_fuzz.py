@@ -195,6 +195,7 @@ async def test_a_few_random_requests(api: Api) -> None:
     assert {status for _, status in answers} >= {200, 400, 404}
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 async def test_whatever_is_asked(api: Api) -> None:
     answers = await ask_at_random(api, scale=5)

@@ -180,6 +180,7 @@ def run_among_clients(directory: Path) -> dict[str, Any]:
     return dict(json.loads(out))
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 def test_checks_do_not_notice(tmp_path: Path) -> None:
     found = run_among_clients(tmp_path)

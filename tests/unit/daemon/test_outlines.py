@@ -139,6 +139,7 @@ def test_the_verdict_on_a_mistake_is_that_of_the_whole_files():
     assert verdicts == {"fine", "doubtful", "damaged", "lesser evil"}
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 def test_a_hold_has_the_differences_of_the_whole_files():
     running, outcomes = loaded(texts_of(SITE)), set()

@@ -97,6 +97,7 @@ def test_the_file_goes_after_its_reload(tmp_path: Path, clock: Clock) -> None:
     assert len(reloads) == 1
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 def test_every_day(tmp_path: Path, clock: Clock) -> None:
     reloads: list[float] = []

@@ -59,6 +59,7 @@ with asyncio.Runner(loop_factory=lambda: asyncio.SelectorEventLoop(selector)) as
 """
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 def test_ten_thousand_real_servers(tmp_path: Path) -> None:
     config = tmp_path / "lb.conf"

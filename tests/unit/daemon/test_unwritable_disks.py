@@ -17,6 +17,7 @@ async def kinds(node):
     return {problem.kind for problem in await node.control.problems()}
 
 
+@pytest.mark.release(only=["*-make_disk_read_only"])  # CI has other cases
 @pytest.mark.parametrize("change", REQUESTS, ids=lambda each: each.command)
 async def test_a_request_has_its_whole_effect(mock_cluster, tmp_path, fault, change):
     """The node is one before Linux 5.18. The same request on a working disk shows the whole effect."""

@@ -167,6 +167,7 @@ def routers(config):
     }
 
 
+@pytest.mark.release(but=["0", "100"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("first", range(0, 1000, 100))
 def test_a_start_with_a_typo_fights_no_node_that_runs_the_intended_files(first):
@@ -214,6 +215,7 @@ def typos_of(line):
             yield from (line[:at] + slip + line[at + 1 :] for slip in slips)
 
 
+@pytest.mark.release(but=["0"])  # CI has other cases
 @pytest.mark.slow
 @pytest.mark.parametrize("part", range(4))
 def test_a_single_typo_is_never_a_fight(part):
@@ -228,12 +230,14 @@ def test_a_single_typo_is_never_a_fight(part):
     assert not fights, str(fights)
 
 
+@pytest.mark.release(only=["??"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(40))
 async def test_an_undone_change_returns_only_when_it_is_asked_for(seed, tmp_path):
     await hold_histories.play(seed, tmp_path)
 
 
+@pytest.mark.release(only=["??"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(30))
 async def test_every_caller_gets_the_same_verdict(seed, tmp_path, monkeypatch):

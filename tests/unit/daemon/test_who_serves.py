@@ -64,6 +64,7 @@ def random_pool(chance):
     return names[:cut], names[cut:], "weight 10", *(line for line in lines if chance.random() < 0.5)
 
 
+@pytest.mark.release(but=["[0-4]"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(int(os.environ.get("KEEPALIVE_HISTORIES", 25))))
 async def test_laws_of_any_history(mock_daemon, seed):

@@ -83,6 +83,7 @@ class Deployment:
         assert all(table.get(peer) for peer in self.peers)
 
 
+@pytest.mark.release(only=["*-alone-*"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("peers", [[], [2]], ids=["alone", "with a peer"])

@@ -22,6 +22,7 @@ def run(directory: Path, *arguments: str, **variables: str) -> subprocess.Comple
     )  # fmt: skip
 
 
+@pytest.mark.release  # too long for CI
 @pytest.mark.slow
 def test_the_example_suite_passes_with_equal_events_each_time(tmp_path: Path) -> None:
     """KEEPALIVE_REPEATS=100 runs it so often, four at a time."""
