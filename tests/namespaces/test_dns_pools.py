@@ -23,7 +23,6 @@ def farm(tmp_path):
         yield built
 
 
-@pytest.mark.release  # too long for CI
 def test_bad_dns_costs_no_connection(farm):
     check_failures_of_dns(farm, restarts=2)
 

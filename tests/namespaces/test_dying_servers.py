@@ -160,7 +160,7 @@ def test_a_stopped_daemon_and_a_slow_pool_cost_no_more_than_without_the_keyword(
     assert max(on) < min(off)
 
 
-@pytest.mark.release(only=["19"])  # CI has other cases
+@pytest.mark.release(only=[str(signal.SIGSTOP.value)])  # CI has SIGKILL
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP])
 def test_nothing_is_held_back_without_a_running_daemon(make_pool, end):
     pool = make_pool()

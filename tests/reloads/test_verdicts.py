@@ -25,7 +25,7 @@ def test_typos_are_reported_and_deliberate_edits_are_applied():
     assert "edit: applied" in done.stdout
 
 
-@pytest.mark.release(only=["a174b72"])  # CI has other cases
+@pytest.mark.release(only=[LAST_RELEASE])  # CI has other cases
 @pytest.mark.parametrize("release", [None, LAST_RELEASE])
 def test_the_playbook_deploys_a_file_and_stops_at_a_bad_or_held_one(tmp_path, release):
     config, control = tmp_path / "keepalived.conf", tmp_path / "control"

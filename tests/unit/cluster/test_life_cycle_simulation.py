@@ -14,7 +14,7 @@ from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.shared_text import SharedText
 
 
-@pytest.mark.release(only=["??"])  # CI has other cases
+@pytest.mark.release(only=["??"])  # CI has the seeds below 10, and the last two
 # With the last two seeds, a version replaces an edit whose `put` still waits.
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", [*range(41), 2590, 4768])

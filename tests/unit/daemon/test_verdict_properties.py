@@ -230,14 +230,14 @@ def test_a_single_typo_is_never_a_fight(part):
     assert not fights, str(fights)
 
 
-@pytest.mark.release(only=["??"])  # CI has other cases
+@pytest.mark.release(only=["??"])  # CI has the seeds below 10
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(40))
 async def test_an_undone_change_returns_only_when_it_is_asked_for(seed, tmp_path):
     await hold_histories.play(seed, tmp_path)
 
 
-@pytest.mark.release(only=["??"])  # CI has other cases
+@pytest.mark.release(only=["??"])  # CI has the seeds below 10
 @pytest.mark.sampled
 @pytest.mark.parametrize("seed", range(30))
 async def test_every_caller_gets_the_same_verdict(seed, tmp_path, monkeypatch):
