@@ -11,7 +11,7 @@ import subprocess
 import time
 from pathlib import Path
 
-VERSION = "0.12.0"  # only the commit of a release lacks the suffix
+VERSION = "0.13.0.dev0"  # only the commit of a release lacks the suffix
 ROOT = Path(__file__).resolve().parent
 VERSION_FILE = ROOT / "keepalive_py" / "_version.py"
 ARCHIVED_COMMIT = "$Format:%ct %H$"  # `git archive` fills this in (.gitattributes)

@@ -38,7 +38,7 @@ ENVIRONMENT: Final = {
 }
 INSTALL: Final = "apt-get install -y --allow-downgrades"
 KEEP_FILES: Final = "-o Dpkg::Options::=--force-confold"  # the manual has this for a downgrade
-RUNS_LAST_RELEASE: Final = r"running +0\.11\.0"
+RUNS_LAST_RELEASE: Final = r"running +0\.12\.0"
 NETWORK: Final = f"""
 ip netns add switch
 ip -n switch link add bridge0 up type bridge mcast_snooping 0

@@ -2,7 +2,7 @@
 
     guest_releases.py taken-over|installed-alone DIRECTORY
 
-DIRECTORY has the packages in `present`, `0.11.0` and `keepalived`. The commands come from the manual.
+DIRECTORY has the packages in `present`, `0.12.0` and `keepalived`. The commands come from the manual.
 lb2 runs a copy of keepalived, so a restart on lb1 would move the address and cut the connections.
 """
 
@@ -81,15 +81,15 @@ def taken_over() -> None:
     prepare("omega")
     shell("systemctl start keepalived")
     start_second_node()
-    shell("apt-get install -y ./0.11.0/keepalive-py_*.deb")
+    shell("apt-get install -y ./0.12.0/keepalive-py_*.deb")
     DEFAULTS.write_text(DEFAULTS.read_text().replace('DAEMON_ARGS="', f'DAEMON_ARGS="{OWN_OPTION} '))
     downgrade = written(DOWNGRADE, "apt-get")
 
     perform("takeover", "keepalive-ctl takeover")
-    perform("upgrade from 0.11.0", UPGRADE, "present")
+    perform("upgrade from 0.12.0", UPGRADE, "present")
     perform("upgrade keepalived", "apt-get install -y --reinstall keepalived")
     perform("install the links", "apt-get install -y ./keepalive-py-keepalived_*.deb", "present")
-    perform("downgrade to 0.11.0", downgrade, "0.11.0")
+    perform("downgrade to 0.12.0", downgrade, "0.12.0")
     perform("upgrade without options", "apt-get install -y ./keepalive-py*.deb </dev/null", "present")
     uptime = "keepalive-ctl status --json | grep uptime_seconds"
     reinstall = "apt-get install -y --reinstall ./keepalive-py_*.deb"

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from isolation import for_download
 from releases import LAST_RELEASE
-from releases.conffiles import MODELS, RELEASED, digests_below
+from releases.conffiles import RELEASED, digests_below
 from releases.installation import require_history
 
 pytestmark = pytest.mark.release
@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[2]
 HERE = Path(__file__).parent
 CACHE = ROOT / "build/image"
 KERNEL = "/usr/bin/linux.uml"  # Debian's user-mode-linux
-RELEASES = {"0.11.0": LAST_RELEASE}
+RELEASES = {"0.12.0": LAST_RELEASE}
 OURS, LINKS = "keepalive-py", "keepalive-py-keepalived"
 STILL_DRAINED = 5  # an exit status of `undrain`
 
@@ -121,7 +121,7 @@ def assert_returned(steps: Steps) -> None:
     assert len({steps[name]["pid"] for name in names[:-1]}) == 1
 
 
-@pytest.mark.parametrize("revision", ["HEAD", RELEASES["0.11.0"]])
+@pytest.mark.parametrize("revision", ["HEAD", RELEASES["0.12.0"]])
 def test_the_conffiles_are_the_released_ones(revision: str, tmp_path: Path) -> None:
     conffiles = {}
     for package in packages_of(revision).glob("*.deb"):
@@ -129,8 +129,7 @@ def test_the_conffiles_are_the_released_ones(revision: str, tmp_path: Path) -> N
         subprocess.run(["dpkg-deb", "--raw-extract", package, tree], check=True)
         for listing in tree.glob("DEBIAN/conffiles"):
             conffiles |= {name: digests_below(tree)[name] for name in listing.read_text().split()}
-    assert conffiles.keys() - RELEASED.keys() == set(() if revision == "HEAD" else MODELS)
-    assert conffiles.items() >= RELEASED.items()
+    assert conffiles == RELEASED
 
 
 def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) -> None:
@@ -141,11 +140,11 @@ def test_upgrade_downgrade_and_return_work_as_the_manual_says(tmp_path: Path) ->
     present = package.name.split("_")[1].rpartition("+")[0].replace("~", ".")
 
     in_place = {
-        "takeover": ("0.11.0", OURS, "keepalived"),
-        "upgrade from 0.11.0": (present, OURS, "keepalived"),
+        "takeover": ("0.12.0", OURS, "keepalived"),
+        "upgrade from 0.12.0": (present, OURS, "keepalived"),
         "upgrade keepalived": (present, OURS, "keepalived"),
         "install the links": (present, OURS, LINKS),
-        "downgrade to 0.11.0": ("0.11.0", OURS, LINKS),
+        "downgrade to 0.12.0": ("0.12.0", OURS, LINKS),
         "upgrade without options": (present, OURS, LINKS),
         "reinstall": (present, OURS, LINKS),
     }

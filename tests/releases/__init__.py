@@ -7,10 +7,10 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 RELEASES = sorted(path.parent.name for path in HERE.glob("*/state"))
-LAST_RELEASE = "a174b72"
-LAST_VERSION = "0.11.0"
+LAST_RELEASE = "016ce1d"
+LAST_VERSION = "0.12.0"
 CLUSTER_RELEASES = [release for release in RELEASES if (HERE / release / "etcd.json").exists()]
-BEFORE_UPGRADES_IN_PLACE = "389cb72"  # 0.10.0, which needs a restart
+BEFORE_UPGRADES_IN_PLACE = "a174b72"  # 0.11.0, which needs a restart
 
 
 def recorded_names(file="names.txt"):

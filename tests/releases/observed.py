@@ -220,7 +220,7 @@ class Observation:
         self.write_config(99)
         self.ask("POST /v1/config/apply", {})
         self.ask("POST /v1/config/rollback", {"generation": 1})
-        self.ask("POST /v1/config/apply", {"keep_rollback": True})  # as 0.11.0 asks; refused, with the hold
+        self.ask("POST /v1/config/apply", {})  # refused, with the hold
         self.ask("GET /v1/config")
         self.command("config status --json")
         self.ask("POST /v1/checks/run", {"server": "127.0.0.1"})

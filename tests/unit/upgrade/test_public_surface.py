@@ -11,12 +11,7 @@ from keepalive_py.announcer.uplink import UplinkState
 from keepalive_py.config.event_kinds import EVENT_KINDS
 
 # Each has a step in docs/upgrade.md.
-REMOVED = {
-    "command reload --keep-rollback",
-    "route POST /v1/config/apply keep_holds",
-    "route POST /v1/config/apply keep_rollback",
-    "route POST /v1/overrides successor_seconds",
-}
+REMOVED = set()
 
 
 @pytest.fixture(scope="module")

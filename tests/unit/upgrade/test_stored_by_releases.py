@@ -19,6 +19,7 @@ from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.client_address.ebpf import inserter
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.cluster import maintenance, mutation_log, nodes, overrides, registrations, rollout, versions
+from keepalive_py.cluster.ends import ENDS, Ends
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.position import Position
@@ -273,6 +274,8 @@ async def test_each_value_of_etcd_is_read(release, state):
             '"by": "root"'
             in parsed(mutation_log.MutationLog(None, state, "web", "lvs1"), mutation_log.RECORDS, name).value
         )
+    for key in [key for key in saved if key.startswith(ENDS)]:
+        assert parsed(Ends(None, None, None), ENDS, key.removeprefix(ENDS)).servers == ("127.0.0.12",)
     entered = {key.removeprefix(KNOWN_NODES): item for key, item in (await read(KNOWN_NODES)).items.items()}
     known_nodes = KnownNodes(None, "", present={}, own_word=None)
     await known_nodes.update(entered, is_complete=True)
