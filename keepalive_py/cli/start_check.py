@@ -31,9 +31,10 @@ from keepalive_py.vrrp import supervisor
 # The calling daemon may be of any release. Each takes this status as a refusal, and logs the last line of the
 # output, so the reason is printed as one line.
 EXIT_REFUSED: Final = 2
+OLDEST_RELEASE: Final = (0, 12)
 TOO_OLD: Final = (
-    "an upgrade in place begins at 0.11.0, and the daemon is older: follow the steps of"
-    " docs/upgrade.md#from-0100, and then run `systemctl restart keepalive-py`"
+    "an upgrade in place begins at 0.12.0, and the daemon is older: follow the steps of"
+    " docs/upgrade.md#upgrade-by-a-restart, and then run `systemctl restart keepalive-py`"
 )
 LIBRARIES: Final = (SERVER_MODULE, "pyroute2", "regex")
 # Everything that a daemon imports in any of its processes. Importing it detects a partial installation.
@@ -67,7 +68,9 @@ def rehearse(options: Options) -> None:
     asyncio.run(open_dataplane(options, loaded.config))
     for module in MODULES:
         importlib.import_module(module)
-    if release is None:  # last, because it advises a restart, which the steps above have shown to work
+    if (
+        release < OLDEST_RELEASE
+    ):  # last, because it advises a restart, which the steps above have shown to work
         raise KeepaliveError(TOO_OLD)
 
 

@@ -35,7 +35,7 @@ def hold_lines(config: Json) -> Iterator[str]:
     restart = "does not run the files"
     if config["generation"] is None:
         restart = "may run the files, because no generation is saved"
-    elif not config.get("is_saved", True):  # 0.11.0 does not tell
+    elif not config["is_saved"]:
         restart = "may run the files, because the state directory cannot be written"
     for files, cause in causes.items():
         yield f"on hold    {files} ({cause}): a restart {restart}"

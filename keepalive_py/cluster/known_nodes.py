@@ -11,7 +11,6 @@ from typing import Any, Final
 from keepalive_py.cluster.decisions.traffic import LastWord
 from keepalive_py.cluster.etcd import EtcdClient, EtcdFull, Item
 from keepalive_py.cluster.keys import Keys, parse_record
-from keepalive_py.cluster.peers import LOCAL_OVERRIDES
 from keepalive_py.control.http.errors import ApiError, not_found
 from keepalive_py.system.stored import Format
 
@@ -66,12 +65,7 @@ class KnownNodes:
         """Add a key for each new node, and keep those of live nodes true. Raises EtcdError."""
         while True:
             self.changed.clear()
-            # A node that has gone back to 0.11.0 does not take back what it has said at its last stop.
-            wanted = {
-                name: LastWord()
-                for name, state in self._present.items()
-                if name not in self.words or LOCAL_OVERRIDES not in state
-            }
+            wanted = {name: LastWord() for name in self._present if name not in self.words}
             wanted[self._node] = self._own_word()
             for name, word in sorted(wanted.items()):
                 if self.words.get(name) != word:

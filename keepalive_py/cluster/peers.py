@@ -12,7 +12,7 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 
 __all__ = ["LOCAL_OVERRIDES", "Peer", "listed_name"]
 
-LOCAL_OVERRIDES: Final = "local_overrides"  # a field that nodes of 0.11.0 lack
+LOCAL_OVERRIDES: Final = "local_overrides"
 
 Json = dict[str, Any]
 
@@ -27,7 +27,6 @@ class Peer:
     def __init__(self, name: str, state: Mapping[str, Any]) -> None:
         self.name = name
         self.state = state
-        self.has_earlier_release = LOCAL_OVERRIDES not in state
 
     @cached_property
     def local(self) -> list[Override]:

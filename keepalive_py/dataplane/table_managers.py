@@ -177,8 +177,8 @@ def _find_managers() -> dict[Manager, str]:
 def _find_our_daemons() -> dict[Manager, str]:
     managers = {}
     listed = (namespaces.thread_net() / "unix").read_text(errors="replace")
-    # The line of a mark ends in "@keepalive_py/ipvs/SUFFIX", with "@" for the NUL. 0.11.0 may have no suffix.
-    for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}(?:/\w+)?)$", listed, re.MULTILINE)):
+    # The line of a mark ends in "@keepalive_py/ipvs/SUFFIX", with "@" for the NUL.
+    for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}/\w+)$", listed, re.MULTILINE)):
         pid = find_listener(f"\0{name}")  # None: no trusted listener; 0: not visible in our PID namespace
         if pid not in (None, os.getpid()):
             managers[Manager(OURS, pid or 0)] = f"\0{name}"

@@ -49,7 +49,7 @@ class Action(enum.Enum):
 # A UDP flow lasts as long as its client sends, so a drain has to end it. By default it gets this much time.
 UDP_GRACE: Final = 2.0  # seconds
 MAX_LEAD: Final = 1.0  # seconds; a time that is further ahead comes from a wrong clock
-SET_AT: Final = "set_at"  # a stored field
+SET_AT: Final = "set_at"  # a field that earlier releases have stored
 MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot format
 
 
@@ -147,13 +147,6 @@ class Override(Order):
             "by_name": self.by_name,
             "flows_until": self.flows_until,
         }
-
-    def as_stored(self) -> dict[str, Any]:
-        """Return the form for the state directory and for etcd.
-
-        Without SET_AT, a node of 0.11.0 would let a narrower weight outrank a drain.
-        """
-        return {**self.as_json(), SET_AT: self.created_at}
 
     def action_text(self) -> str:
         """Return the action as text for messages."""

@@ -63,9 +63,6 @@ echo 'keepalived **REMOVE**' | /usr/share/keepalive-py/removal-hook before || tr
 %include %{parts}/keep-after
 /usr/share/keepalive-py/removal-hook after || true
 
-%pre keepalived
-%include %{parts}/links-preinst
-
 %posttrans keepalived
 %include %{parts}/links-postinst
 

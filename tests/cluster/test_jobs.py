@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from lab.jobs.history import play
 from lab.jobs.site import KINDS, SERVERS, VIPS, Site
-from releases import BEFORE_UPGRADES_IN_PLACE, LAST_RELEASE
+from releases import LAST_RELEASE
 from releases.installation import Installation
 
 from keepalive_py.lab.daemons import KeepalivePy
@@ -76,15 +76,6 @@ def test_the_commands_and_daemons_of_this_and_the_last_release_work_together(tmp
                 lines = (f"drain {target} --wait 30s", f"undrain {target} --reason x", f"undrain {target}")
                 assert [our_command(daemon, line, ctl) for line in lines] == [0, 5, 0], (ctl, target)
             site.wait_served(site.masters)
-
-
-@pytest.mark.parametrize("kind", ["pair", "cluster"])
-def test_the_drain_that_the_package_advises_works_with_a_daemon_that_needs_a_restart(kind, tmp_path):
-    programs = Installation(tmp_path / "venv", BEFORE_UPGRADES_IN_PLACE).bin
-    with contextlib.closing(Site(tmp_path, kind, (programs, programs))) as site:
-        drain = "drain --node --reason upgrade --wait 30s"
-        assert our_command(site.daemons[0], drain) == 0
-        site.wait_served(dict.fromkeys(VIPS, 1))
 
 
 @pytest.mark.release  # too long for CI

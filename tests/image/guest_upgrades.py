@@ -168,7 +168,7 @@ def upgrade_and_go_back(first: Node, second: Node) -> None:
 def restart(first: Node, second: Node) -> None:
     previous, before = running(first), remembered(first)
     notes = first.run(f"{INSTALL} /srv/present/*.deb")
-    assert "systemctl restart keepalive-py" in notes, notes
+    assert "still runs the previous version" in notes, notes
 
     refusal = "journalctl --unit keepalive-py | grep 'Upgrade refused.*systemctl restart keepalive-py'"
     eventually(lambda: first.call(refusal).returncode == 0, within=LIMIT, every=1.0, what=first.journal)

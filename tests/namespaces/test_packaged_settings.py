@@ -84,11 +84,3 @@ def test_a_file_that_was_there_first_stays_and_so_do_both_in_the_downgrade_of_th
     for name, option in (("new", ""), ("old", "--force-confold"), ("new", "")):
         dpkg(node, f"{option} --install /run/{name}.deb")
         assert texts(node) == ["DAEMON_ARGS=-I\n", PRESENT[1]], name
-
-
-def test_the_package_of_links_names_the_options_that_0_9_has_ignored(node):
-    command = f"sh '{ROOT}/packaging/links/DEBIAN/preinst' upgrade 2>&1"
-    node.write("/etc/default/keepalived", 'DAEMON_ARGS="--log-detail"\n')
-    assert node.shell(command) == ""
-    node.write("/usr/lib/systemd/system/keepalive-py.service.d/keepalived.conf", "")
-    assert "also gets the options in /etc/default/keepalived" in node.shell(command)

@@ -99,4 +99,4 @@ def test_the_release_stays_if_this_checkout_would_not_start(tmp_path):
 @pytest.mark.parametrize("release", [release for release in RELEASES if release != LAST_RELEASE])
 def test_an_older_daemon_is_told_to_restart(release, tmp_path):
     with released_daemon(release, tmp_path) as daemon:
-        require_refusal(daemon, "begins at 0.11.0.*systemctl restart keepalive-py")
+        require_refusal(daemon, "begins at 0.12.0.*systemctl restart keepalive-py")

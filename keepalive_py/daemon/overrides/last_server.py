@@ -173,8 +173,6 @@ def _is_doubtful(service: ServiceState, server: ServerState, peer: Peer | None, 
     age = now - server.returned_at
     if peer is None:
         return bool(server.awaited) or (age < RETURN_TIME and not server.alive and not server.serving)
-    if peer.has_earlier_release:
-        return age < RETURN_TIME and not _is_up(service, server, peer)
     return age < NEWS_TIME or (bool(peer.returning) and listed_name(service, server) in peer.returning)
 
 

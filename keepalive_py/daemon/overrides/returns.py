@@ -123,9 +123,7 @@ class Returns(Component):
         for peer in peers:
             labels = services_of(peer.name)
             published = peer.state.get("waits", {}).get(name)
-            if labels and peer.has_earlier_release:
-                notes = [*notes, f"not verified on {peer.name}, which runs {peer.state.get('version')}"]
-            elif labels and published is None:
+            if labels and published is None:
                 awaited.append(f"not confirmed by {peer.name}")
             elif labels:
                 awaited += _lines(published["awaited"], {*labels, OTHER_SERVICES}, peer.name)

@@ -315,27 +315,14 @@ class OverrideStore(OrderStore[Override], Component):
         hidden: list[Override],
         ends: list[str],
     ) -> bool:
-        entries = [each.as_stored() for key in overrides.by_key for each in reversed(overrides.all_of(key))]
+        entries = [each.as_json() for key in overrides.by_key for each in reversed(overrides.all_of(key))]
         content = {
             "overrides": entries,  # the prevailing override of each target comes last
-            "hidden": [override.as_stored() for override in hidden],
+            "hidden": [override.as_json() for override in hidden],
             "spared": spared,
             "followed_ends": ends,
-            "names": _addresses_by_name(overrides, spared),
         }
         return self._state.save(FILE, content)
-
-
-def _addresses_by_name(overrides: Overrides, spared: Mapping[str, Collection[str]]) -> dict[str, list[str]]:
-    """Return the addresses to which 0.11.0, after a downgrade, need not copy the overrides of each name."""
-    by_order: dict[object, tuple[str, set[str]]] = {}
-    for override in overrides:
-        if override.by_name:
-            by_order.setdefault(override.order, (override.given_as, set()))[1].add(override.service)
-    names = {name: set(services) for name, services in spared.items()}
-    for name, services in by_order.values():
-        names[name] = names.get(name, services) & services
-    return {name: sorted(services) for name, services in names.items()}
 
 
 def _parse_saved(saved: Json) -> Saved:

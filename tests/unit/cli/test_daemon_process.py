@@ -476,7 +476,7 @@ def test_the_check_before_an_upgrade_agrees_with_the_start(daemon, text, options
     words = daemon.command("-n", f"-g{daemon.log}", f"--state-directory={daemon.directory}/state", *options)
     check = subprocess.run(
         [*words, "--config-test"],
-        env=os.environ | {upgrade.HANDOVER.name: upgrade.HANDOVER.encode({"release": "0.11.0"})},
+        env=os.environ | {upgrade.HANDOVER.name: upgrade.HANDOVER.encode({"release": "0.12.0"})},
         capture_output=True,
         text=True,
         timeout=PATIENCE,

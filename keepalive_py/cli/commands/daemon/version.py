@@ -19,7 +19,7 @@ HINT: Final = """\
 The daemon runs another version. To continue as the installed one:
   systemctl kill --kill-who=main --signal=RTMIN+10 keepalive-py
 If the log says `Upgrade refused`, correct the cause first: after a restart, the daemon could stay down.
-A daemon before 0.11.0 needs `systemctl restart keepalive-py` instead."""
+A daemon before 0.12.0 needs `systemctl restart keepalive-py` instead."""
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
