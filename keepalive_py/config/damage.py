@@ -34,7 +34,6 @@ __all__ = [
     "is_about_access",
     "is_guarded",
     "lost_lists",
-    "looks_like_include",
 ]
 
 # The end of the name of an allow list that release 0.10.0 has kept for a service whose files had lost it.
@@ -199,7 +198,7 @@ def _is_ours(edit: FileEdit, line: Line) -> bool:
         line in side for side in edit.new.files[1:]
     ):
         return True
-    return (looks_like_include(line) or not ACCESS_KEYWORDS.isdisjoint(line.words)) and edit.loses_list
+    return (_looks_like_include(line) or not ACCESS_KEYWORDS.isdisjoint(line.words)) and edit.loses_list
 
 
 def _changes_what_ran(edit: FileEdit, loss: Diagnostic, failing: Collection[str]) -> bool:
@@ -257,13 +256,13 @@ def _content(block: Line) -> list[tuple[Key, str]]:
     return [(line.key, line.text) for line in block.walk()]
 
 
-def looks_like_include(line: Line) -> bool:
+def _looks_like_include(line: Line) -> bool:
     return any(word.startswith("include") or nearest(word.lower(), ["include"]) for word in line.words)
 
 
 def _is_lost_include(edit: FileEdit, line: Line) -> bool:
     """Tell whether the line looks like an `include`, and a file that its file has included is not read."""
-    if not looks_like_include(line):
+    if not _looks_like_include(line):
         return False
     read = {each.span.file for each in edit.new}
     return any(line.span.file in old.files() for old in edit.gone if old.span.file not in read)

@@ -1,19 +1,18 @@
 """Tell whether the running configuration would fight the nodes that run some damaged files. Pure.
 
 It would if the files validly remove a virtual address, or change what the routers of a VRRP instance must
-agree on. A line that is absent through an error, or lies beyond the cut of a file, is not validly removed.
+agree on. A valid new line always counts. An absent line counts only if no new error is in its place.
 """
 
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Collection, Iterator
 from itertools import chain
 from typing import Any, Final
 
 from keepalive_py.config.blocks.virtual_server_group import GroupMember
-from keepalive_py.config.damage import FileEdit, is_guarded, looks_like_include
+from keepalive_py.config.damage import FileEdit, is_guarded
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade
 from keepalive_py.config.model import Config
 from keepalive_py.config.outline import Form, Key, Line, Outline
@@ -23,21 +22,20 @@ from keepalive_py.net import Address
 __all__ = ["would_fight"]
 
 AGREED: Final = {"virtual_router_id", "version", "auth_type", "auth_pass", "key", "unicast_peer"}
-CUT_CODES: Final = ("missing-brace", "unfinished-block")
 
 
-def would_fight(edit: FileEdit, damage: Collection[Diagnostic], unread: Collection[Diagnostic]) -> bool:
+def would_fight(edit: FileEdit, damage: Collection[Diagnostic], losses: Collection[Diagnostic]) -> bool:
     """Return false in any case for damage of an access list, a name or the local addresses.
 
-    `unread` is the damage which shows that a file is unreadable, or is cut between two blocks.
+    `losses` are all new losses of the files, also those that are no damage.
     """
     if edit.loses_list or any(is_guarded(edit, loss) for loss in damage):
         return False
-    errors = _Errors(edit, damage, unread)
+    errors = _Errors(edit, [loss for loss in losses if loss.exit_class or loss in damage])
     (old_routed, old_served), (routed, served) = _addresses(edit.old), _addresses(edit.new)
     lost = _attracted(edit.running) - served.keys()
     removed = {address: lines for address, lines in old_served.items() if address in lost} | old_routed
-    if any(not errors.explain(lines) for address, lines in removed.items() if address not in routed):
+    if any(all(map(errors.is_removed, lines)) for address, lines in removed.items() if address not in routed):
         return True
     rivals = {rival for loss in damage for rival in loss.rivals}
     for title, block in edit.old.blocks(()).items():
@@ -105,7 +103,7 @@ def _has_changed(edit: FileEdit, old: Line, new: Line, errors: _Errors, has_take
     return any(
         errors.is_sound(now[fact], new)
         if fact in now
-        else was[fact].name != "virtual_router_id" and not errors.explain([was[fact]])  # it cannot be removed
+        else was[fact].name != "virtual_router_id" and errors.is_removed(was[fact])  # it cannot be removed
         for fact in changes
     )
 
@@ -129,83 +127,35 @@ def _agreed_lines(outline: Outline, instance: Line) -> dict[tuple[Key, str], Lin
 
 
 class _Errors:
-    """The new errors of the files, as possible causes of the absence of old lines."""
+    """The places of the new errors. Nothing tells which old line an error stands for."""
 
-    def __init__(
-        self, edit: FileEdit, damage: Collection[Diagnostic], unread: Collection[Diagnostic]
-    ) -> None:
-        self._edit = edit
-        known = {(line.key, line.text) for line in edit.old if not line.is_valid}
-        self._faulty = [line for line in edit.new if not line.is_valid and (line.key, line.text) not in known]
-        # Each stands for one old line of its block.
-        self._spare = Counter(edit.former[line.key[:-1]] for line in self._faulty if self._is_spare(line))
-        self._misread: set[Line] = set()  # the old lines for which one stands
-        joined = [line for loss in damage for line in edit.lines_of(loss) if line.form is not Form.BLOCK]
-        self._text = "".join(f" {word} " for line in (*self._faulty, *joined) for word in line.words)
-        self._present = {edit.former[line.key]: line for line in edit.new}
+    def __init__(self, edit: FileEdit, errors: Collection[Diagnostic]) -> None:
+        self._present = set(edit.former.values())
         self._last = {line.span.file: line for line in edit.new}
-        self._lacks_files = bool(unread) or any(map(looks_like_include, self._faulty))
-        self._cut: set[str] = set()
-        self._garbled: set[str] = set()
-        for loss in damage:
-            at = loss.rendered_at or loss.subject
-            if at and (loss.code in CUT_CODES or loss in unread):
-                self._cut.add(at.file)
-            elif loss.code.endswith("-brace") or loss.code == "duplicate-vrid":
+        self._lines: set[Line] = set()
+        self._blocks: set[Key] = set()  # by their former keys; the empty key stands for all of the files
+        for error in errors:
+            lines = edit.lines_of(error)
+            if not lines or error.grade is Grade.DAMAGE:  # as in a definition, an `include` or a brace
+                self._blocks.add(())
                 continue
-            elif at and loss.grade is Grade.DAMAGE and loss.code != "template":
-                self._garbled.add(at.file)
-            elif not edit.lines_of(loss):  # as in a definition, or in a template's values
-                self._garbled.update(line.span.file for line in edit.old)
+            self._lines.update(lines)
+            for line in lines:
+                if line.form is not Form.BLOCK:
+                    self._blocks.add(edit.former[line.key[:-1]])
+                else:  # a valid first line gets the errors of the whole block, such as a missing setting
+                    self._blocks.add(edit.former[line.key] if line.is_valid else ())
 
     def is_sound(self, line: Line, instance: Line) -> bool:
         """Tell whether a new line is valid, or only lies in an unread instance, and is no stump."""
-        is_last = line.span.file in self._cut and self._last[line.span.file] is line
         is_misplaced = line.parent is instance and instance.keyword is None
-        is_valid = line.is_valid or (is_misplaced and line.name in AGREED)
+        is_valid = (line.is_valid and line not in self._lines) or (is_misplaced and line.name in AGREED)
+        is_last = self._last[line.span.file] is line
         return is_valid and not (is_last and line.parent is not None and not line.parent.is_closed)
 
-    def explain(self, lines: list[Line]) -> bool:
-        """Tell whether an error may have made one of these old lines vanish."""
-        if any(old in self._misread or self._is_unread(old) or self._is_still_written(old) for old in lines):
-            return True
-        for old in lines:
-            if self._spare[old.key[:-1]]:
-                self._spare[old.key[:-1]] -= 1
-                self._misread.add(old)
-                return True
-        return False
-
-    def _is_spare(self, line: Line) -> bool:
-        """A stray word is no address, and an entry that still has an old address stands for no other."""
-        if line.form is not Form.ENTRY:
-            return True
-        lost = (old.words[0].partition("/")[0] for old in self._edit.gone_beside(line))
-        return not line.text.isalpha() and not any(address in line.text for address in lost)
-
-    def _is_still_written(self, old: Line) -> bool:
-        value = old.words[0 if old.form is Form.ENTRY else 1 if old.form is Form.BLOCK else -1]
-        value = f" {value} " if old.form is Form.SETTING else value.partition("/")[0]  # it may be glued
-        unexpanded = (line.key[:-1] for line in self._faulty if line.words[0].startswith(("$", "~")))
-        places = (self._edit.former[place] for place in unexpanded)
-        return value in self._text or any(old.key[: len(each)] == each for each in places)
-
-    def _is_unread(self, old: Line) -> bool:
-        files = set(old.files())
-        if files & self._garbled or (self._lacks_files and old.span.file not in self._last):
-            return True
-        if not files & self._cut:
-            return False
-        # A cut takes only the end of a file, and leaves open the blocks around it.
-        around = (self._present.get(old.key[:depth]) for depth in range(len(old.key) - 1, 0, -1))
-        if (block := next(filter(None, around), None)) is not None and block.is_closed:
-            return False
-        later = (
-            line
-            for line in self._edit.old
-            if line.span.file == old.span.file and line.span.line > old.span.line
-        )
-        swallowed = {line.words for line in self._faulty if line.form is Form.BLOCK}  # for lack of a `}`
-        return not any(
-            line.key in self._edit.new or (not line.parent and line.words in swallowed) for line in later
-        )
+    def is_removed(self, old: Line) -> bool:
+        """Tell whether an absent line counts: the innermost block around its place has no error."""
+        place = old.key[:-1]
+        while place not in self._present:
+            place = place[:-1]
+        return self._blocks.isdisjoint(((), place))

@@ -171,7 +171,7 @@ def validate_reload(
     if new.config is None:  # a missing main file is no damage: that is how a node is retired
         blocker = start_blocker(options, new)
         is_damaged = not new.lacks_main_file and not would_fight(
-            _edit_of(options, running, new), new.errors, new.errors
+            _edit_of(options, running, new), new.errors, new_losses(running.diagnostics, new.diagnostics)
         )
         return Validation(blocker, CORRECT, damage=(blocker,) if is_damaged else (), is_final=True)
     reasons = [*caller_reasons, *(() if is_start else _reload_only_reasons(running, new))]
@@ -295,7 +295,7 @@ class _Mistakes:
         self.losses = losses
         self.damage = tuple(dict.fromkeys(damage))
         self.lesser_evil: tuple[str, ...] = ()
-        if damage and not (closed or self.lacks_access_list) and would_fight(edit, harmful, unread):
+        if damage and not (closed or self.lacks_access_list) and would_fight(edit, harmful, losses):
             self.damage, self.lesser_evil = (), self.damage
         errors_first = sorted(losses, key=lambda loss: loss.severity is not Severity.ERROR)
         lacks = list(host_lacks(running, new))

@@ -293,12 +293,25 @@ WOULD_FIGHT = {
     "a renamed instance": {"main.conf": MAIN.replace("pair", "mail").replace("id 1", "id 2"), **WIEGHT},
     "a password beside a cut file": {"main.conf": MAIN.replace("secret", "another")[: MAIN.index("192.0")]},
     "a password beside a fatal line": {**NEW_PASSWORD, **shop("weight 3", "weight")},
-    "an address before a lost brace": {"main.conf": MAIN.replace("192.0.2.10", "192.0.2.99")[:-2]},
+    "a password before a lost brace": {"main.conf": MAIN.replace("secret", "another")[:-2]},
+    "a password beside a typo": {**main("secret", "another\n priorty 7"), **WIEGHT},
+    "a number beside a typo": {**main("id 1", "id 2\n priorty 7"), **WIEGHT},
+    "an address beside a typo of its instance": {
+        "main.conf": MAIN.replace("192.0.2.10", "192.0.2.99").replace("id 1", "id 1\n priorty 7"),
+        **WIEGHT,
+    },
     "a password of an instance that is left out": {
         "main.conf": MAIN.replace("secret", "another").replace("interface", "interfce")
     },
 }
+NEW_ADDRESS = MAIN.replace("192.0.2.10", "192.0.2.99")
 WOULD_NOT_FIGHT = {
+    "a word in place of an address": main("192.0.2.10", "None"),
+    "an address beside an error of its list": main("192.0.2.10", "192.0.2.99\n192.0.2.300"),
+    "an address before a lost brace": {"main.conf": NEW_ADDRESS[:-2]},
+    "an address beside a further brace": {"main.conf": NEW_ADDRESS + "}\n", **WIEGHT},
+    "an address beside an error outside all blocks": {"main.conf": NEW_ADDRESS + "None\n", **WIEGHT},
+    "an address beside an error in a first line": {"main.conf": NEW_ADDRESS, **shop("2 80 {", "2 None {")},
     "the address of a service": {"conf.d/blog.conf": None, **WIEGHT},
     "a priority": {**main("id 1", "id 1\npriority 7"), **WIEGHT},
     "the default version": {**main("id 1", "id 1\nversion 2"), **WIEGHT},
@@ -340,9 +353,19 @@ def test_a_removed_service_is_a_fight_only_if_the_node_attracts_its_address(
     edited, tmp_path, line, block, is_fight
 ):
     options, _, running = edited({"conf.d/new.conf": block + NEW.replace("TCP", f"TCP\n{line}") + BLOG})
-    (tmp_path / "conf.d/new.conf").write_text(block + BLOG[:-5])
+    (tmp_path / "conf.d/new.conf").write_text(block + BLOG)
+    (tmp_path / "conf.d/shop.conf").write_text(WIEGHT["conf.d/shop.conf"])
     verdict = validate_reload(options, running, load(options), is_start=True)
     assert (bool(verdict.lesser_evil), bool(verdict.damage)) == (is_fight, not is_fight)
+
+
+@pytest.mark.parametrize("line", ["wieght 3", "weight"])
+def test_an_old_error_does_not_hide_a_removed_address(edited, tmp_path, line):
+    options, _, running = edited({"main.conf": MAIN + "None\n"})
+    (tmp_path / "main.conf").write_text(NEW_ADDRESS + "None\n")
+    (tmp_path / "conf.d/shop.conf").write_text(SHOP.replace("weight 3", line))
+    verdict = validate_reload(options, running, load(options), is_start=True)
+    assert (bool(verdict.refusal), verdict.damage) == (True, ())
 
 
 @pytest.mark.parametrize("is_first", [True, False])

@@ -731,14 +731,15 @@ async def test_damage_that_runs_for_the_sake_of_other_nodes_is_critical_until_it
         ]
 
     monkeypatch.setattr(sys, "argv", ["/usr/sbin/keepalived"])
-    blog, shop = (service(team, 2).replace("192.0.2.10", "192.0.2.11") for team in ("blog", "shop"))
-    node.edit("blog", 1, before="bgp_announcer {\nprefix 192.0.2.10/32\n}\n")
+    blog, shop = service("blog", 2), service("shop", 2)
+    announcer = "bgp_announcer {\nprefix 192.0.2.11/32\n}\n"
+    node.edit("blog", 1, before=announcer + blog.replace("192.0.2.10", "192.0.2.11"))
     assert not (await node.requests.submit(ReloadRequest()).result()).failure
     (node.directory / "team-blog.conf").write_text(blog)
-    for typo, expected in (("\0\n", ["config_damaged"]), ("#\n\0\n", ["config_damaged"]), ("# none\n", [])):
-        (node.directory / "team-shop.conf").write_text(shop)
-        node.main.with_name("team-new.conf").write_text(typo)
-        assert bool(load_at_start(node.runtime.options, read_only=True).lesser_evil) == (typo == "\0\n")
+    damaged = shop.replace("lb_algo", "lb_alg")
+    for text, expected in ((damaged, ["config_damaged"]), (f"#\n{damaged}", ["config_damaged"]), (shop, [])):
+        (node.directory / "team-shop.conf").write_text(text)
+        assert bool(load_at_start(node.runtime.options, read_only=True).lesser_evil) == (text == damaged)
         assert not (await node.requests.submit(ReloadRequest(is_unattended=True)).result()).failure
         assert (node.running(), critical()) == ([2, 2], expected)
 

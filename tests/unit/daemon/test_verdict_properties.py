@@ -7,8 +7,10 @@ other nodes may have by now. A change that was undone never returns unasked.
 """
 
 import random
+import re
 import sys
 from dataclasses import replace
+from itertools import zip_longest
 from unittest import mock
 
 import config_corpus
@@ -167,18 +169,45 @@ def routers(config):
     }
 
 
+# The edits that only make lines vanish, each with the other lines within the same braces.
+ABSENCES = {
+    PAIR_EDITS[2]: ("interface", "virtual_router_id", "priority", "advert_int"),
+    PAIR_EDITS[6]: ("192.0.2.10",),
+    PAIR_EDITS[7]: (),
+    PAIR_EDITS[8]: (),
+}
+# The edits within an inner block, each with the first lines of the blocks around it.
+NESTED = {
+    PAIR_EDITS[0]: ("vrrp_instance pair {", "authentication {"),
+    PAIR_EDITS[1]: ("vrrp_instance pair {", "authentication {"),
+    PAIR_EDITS[5]: ("vrrp_instance pair {", "unicast_peer {"),
+}
+
+
+def hides_edit(edit, intended, text):
+    """Tell whether the typo could also have made those lines vanish, or leaves the new line unread."""
+    pairs = zip_longest(intended.splitlines(), text.splitlines())
+    number, line = next((number, one or other) for number, (one, other) in enumerate(pairs) if one != other)
+    if edit not in ABSENCES:
+        return line in NESTED.get(edit, ())
+    is_of_pair = "vrrp_instance" not in "".join(intended.splitlines()[1:number])
+    return line[-1] in "{}" or (is_of_pair and line.startswith(ABSENCES[edit]))
+
+
 @pytest.mark.release(but=["0", "100"])  # CI has other cases
 @pytest.mark.sampled
 @pytest.mark.parametrize("first", range(0, 1000, 100))
 def test_a_start_with_a_typo_fights_no_node_that_runs_the_intended_files(first):
     """The peer runs the intended text, and another node has the addresses that it lacks. keepalived would run
-    the text with the typo. A typo in the very line that was edited leaves unknown what was meant."""
-    kept = 0
+    the text with the typo. A typo in the very line that was edited leaves unknown what was meant. So
+    does one that hides the edit."""
+    kept = exempt = 0
     for seed in range(first, first + 100):
         chance, running, intended = random.Random(seed), loaded(PAIR), PAIR
         for _ in range(2):
             before = intended
-            intended = intended.replace(*chance.choice(PAIR_EDITS))
+            edit = chance.choice(PAIR_EDITS)
+            intended = intended.replace(*edit)
             text = with_typo(intended, chance) if chance.random() < 0.85 else intended + chance.choice("{}")
             is_in_edit = not set(intended.splitlines()) - set(before.splitlines()) <= set(text.splitlines())
             files, peer = loaded(text), loaded(intended)
@@ -188,9 +217,12 @@ def test_a_start_with_a_typo_fights_no_node_that_runs_the_intended_files(first):
                     not routers(each.config).items() <= routers(peer.config).items()
                     for each in (running, files)
                 ]
-                assert fights != [True, False], (seed, text)
+                if fights == [True, False]:
+                    assert hides_edit(edit, intended, text), (seed, text)
+                    exempt += 1
             running = peer
-    assert kept
+    print(f"{kept} starts keep the last configuration; in {exempt} of them the typo hides the edit")
+    assert kept > exempt
 
 
 ANNOUNCED = (
@@ -228,6 +260,65 @@ def test_a_single_typo_is_never_a_fight(part):
             if validation.lesser_evil or (files.config is None and not validation.damage):
                 fights.append((number, typo))
     assert not fights, str(fights)
+
+
+TEMPLATE = """\
+global_defs {;router_id <node>;vrrp_version <version>;}
+vrrp_instance VI_<number> {;state <state>;interface <link>;virtual_router_id <number>;priority <priority>
+authentication {;auth_type <method>;auth_pass <password>;};unicast_src_ip <own>;unicast_peer {;<peer>;}
+virtual_ipaddress {;<vip>;<network>.11/<length> dev <link>;};virtual_ipaddress_excluded {;<network>.12;};}
+virtual_server <vip> <port> {;lb_algo wrr;lb_kind <kind>;protocol TCP
+real_server <server> <port> {;weight <weight>;TCP_CHECK {;connect_port <port>;};};}
+virtual_server_group <group> {;<network>.30 <port>;}
+virtual_server group <group> {;protocol TCP;vip_bind_dev <link>;real_server <server> <port> {;};}
+""".replace(";", "\n")
+SHARED_VALUES = {
+    "version": 2, "number": 7, "link": "lo", "method": "PASS", "password": "first", "vip": "192.0.2.10",
+    "network": "192.0.2", "length": 24, "port": 80, "kind": "DR", "server": "10.0.0.1", "weight": 3,
+    "group": "web",
+}  # fmt: skip
+NODE_VALUES = [
+    {"node": "lb1", "state": "MASTER", "priority": 150, "own": "127.0.0.1", "peer": "127.0.0.2"},
+    {"node": "lb2", "state": "BACKUP", "priority": 100, "own": "127.0.0.2", "peer": "127.0.0.1"},
+]
+VARIABLE = re.compile(r"<(\w+)>")
+# What Jinja, Go, a shell and ERB write for a variable that is unset, empty or null, or leave unrendered.
+LOST_VALUES = ["", '""', "None", "<no value>", "{{ NAME }}", "{{NAME}}", "${NAME}", "$NAME", "<%= @NAME %>"]
+
+
+def rendered(values, lost="", places=()):
+    """Return the text of a node, with `lost` for the variables that begin at these places of the template."""
+
+    def value_of(match):
+        if match.start() in places:
+            return lost.replace("NAME", match[1])
+        return str({**SHARED_VALUES, **values}[match[1]])
+
+    return VARIABLE.sub(value_of, TEMPLATE)
+
+
+def places_of_variables():
+    """Return each place of a variable alone, and all places of each variable together."""
+    matches = list(VARIABLE.finditer(TEMPLATE))
+    together = (tuple(other.start() for other in matches if other[1] == match[1]) for match in matches)
+    return sorted({*together, *((match.start(),) for match in matches)})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lost", LOST_VALUES)
+def test_a_lost_variable_of_a_template_lets_no_node_of_a_pair_run_damaged_files(lost):
+    """Both nodes get the same mistake. If they ran it, neither might have the address after a restart."""
+    kept = 0
+    for values in NODE_VALUES:
+        running = loaded(rendered(values))
+        assert not running.losses
+        for places in places_of_variables():
+            files = loaded(rendered(values, lost, places))
+            validation = validate_reload(Options(), running, files, is_start=True)
+            assert not validation.lesser_evil, files.capture.texts
+            assert validation.damage or files.config is not None, files.capture.texts
+            kept += bool(validation.damage)
+    assert kept
 
 
 @pytest.mark.release(only=["??"])  # CI has the seeds below 10
