@@ -218,18 +218,6 @@ def decisions(
     return interpreter.decisions
 
 
-def matching_handles(
-    simulation: Simulation, table: Table, rules: Iterable[Rule], packet: Packet
-) -> list[int]:
-    """Return the handles of the rules that may match a packet, each taken alone."""
-    interpreter = _Interpreter(simulation, table, packet)
-    return [rule.handle for rule in rules if interpreter.may_match(rule)]
-
-
-def count_client_tests(rule: Rule, packet: Packet) -> int:
-    return sum(_reads_client(*each, packet) for each in rule.expressions)
-
-
 def later_choice(ruleset: Ruleset, table: Table, chain: str, handle: int, packet: Packet) -> str:
     """Return the name of a rule that chooses among the clients after they have passed this one, or ""."""
     rules = list(dropwhile(lambda rule: rule.handle != handle, ruleset.rules(table, chain)))
@@ -418,10 +406,6 @@ class _Interpreter:
             if is_certain:  # the packet cannot reach the later rules
                 return _Outcomes(may_accept, may_return, dropping_rule)
         return _Outcomes(may_accept, may_return=True, rule=dropping_rule)
-
-    def may_match(self, rule: Rule) -> bool:
-        verdict, _ = self._run_rule(rule)
-        return verdict.code != BREAK
 
     def _decision(self, rule: Rule, verdict: Verdict, outcomes: _Outcomes) -> Decision:
         if verdict.code == DROP:  # `limit rate 5/second reject` limits the errors, and not the clients

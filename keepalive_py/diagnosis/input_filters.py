@@ -23,14 +23,12 @@ from ipaddress import IPv4Address, IPv6Address, ip_network
 from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.access.policy import Policies, Policy, Span, without
-from keepalive_py.diagnosis.bans import UNUSED_PORT, WithoutBans
 from keepalive_py.diagnosis.firewall import (
     NEW,
     TO_LOCAL,
     Drop,
     Hook,
     Packet,
-    Ruleset,
     Simulation,
     chains_at,
     decisions,
@@ -42,10 +40,11 @@ from keepalive_py.diagnosis.node_checks import PATCHED_PRIORITY, NodeChecks, dro
 from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.iptables_legacy import input_filters
-from keepalive_py.net import Family, Protocol
+from keepalive_py.net import Family
 from keepalive_py.problem import Problem, Severity
 
 MAX_ATTEMPTS: Final = 1000  # for one service
+UNUSED_PORT: Final = 4  # unassigned by IANA
 # The kernel forwards no packet from these.
 MARTIAN_SOURCES: Final = {
     Family.INET: ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "255.255.255.255/32"),
@@ -67,43 +66,17 @@ class Denial(NamedTuple):
 
 
 class InputFilters:
-    """The search for such clients. The methods block, and raise KeepaliveError and OSError.
+    """The search for such clients. The methods block, and raise KeepaliveError and OSError."""
 
-    `ruleset` replaces that of the host.
-    """
-
-    def __init__(self, checks: NodeChecks, access_policies: Policies, ruleset: Ruleset | None = None) -> None:
+    def __init__(self, checks: NodeChecks, access_policies: Policies) -> None:
         self._checks = checks
-        self._other_ruleset = ruleset
         self._access_policies = access_policies
         self._legacy_tables = cache(input_filters)
         self._admitted: dict[tuple[Policy, Family], list[Span]] = {}
-        self._without_bans: dict[tuple[Family, Protocol | None], InputFilters] = {}
-
-    @property
-    def _ruleset(self) -> Ruleset:
-        return self._other_ruleset or self._checks.ruleset
-
-    def restriction(self, service: Service) -> str:
-        """Return the evidence that `input` restricts who may use the service, apart from bans; or ""."""
-        if self._is_accepted(service):
-            return ""
-        kind = (service.key.family, service.key.protocol)
-        if kind not in self._without_bans:
-            ruleset = WithoutBans(self._ruleset, _at_input(self._request(service)))
-            self._without_bans[kind] = InputFilters(self._checks, self._access_policies, ruleset)
-        return self._without_bans[kind]._critical_evidence(service)
-
-    def _is_accepted(self, service: Service) -> bool:
-        return service.vs.bypass_input_filter or self._access_policies.config.global_defs.bypass_input_filter
-
-    def _critical_evidence(self, service: Service) -> str:
-        problems = self.bypassed(service)
-        return next((each.evidence for each in problems if each.severity is Severity.CRITICAL), "")
 
     def bypassed(self, service: Service) -> Iterator[Problem]:
         """Yield at most one problem: that the service has clients which `input` denies, or may deny."""
-        if self._is_accepted(service):
+        if service.vs.bypass_input_filter or self._access_policies.config.global_defs.bypass_input_filter:
             return
         denial = _strongest(self._denials(service))
         if denial is None:
@@ -128,14 +101,14 @@ class InputFilters:
 
     def _is_port_closed_to_all(self, service: Service) -> bool:
         to_any_address = replace(_at_input(self._request(service)), target=None)
-        return bool(dropped_from_outside(self._ruleset, self._checks.host, Hook.INPUT, to_any_address))
+        return bool(dropped_from_outside(self._checks.ruleset, self._checks.host, Hook.INPUT, to_any_address))
 
     def _is_port_unknown_to_firewalld(self, service: Service) -> bool:
         """Return whether only firewalld filters, no rule of it names the port, and a zone keeps it closed.
 
         Other zones may admit everything, as `trusted` does for the link or the addresses of the servers.
         """
-        ruleset = self._ruleset
+        ruleset = self._checks.ruleset
         request = replace(_at_input(self._request(service)), target=None)
         bases = [
             base for base in chains_at(ruleset, Hook.INPUT, request) if ruleset.rules(base.table, base.name)
@@ -162,7 +135,7 @@ class InputFilters:
             return False
         link = (route.link.ifindex, route.link.name)
         request = replace(_at_input(self._request(service)), source=client, incoming=link)
-        return not dropping(self._ruleset, Hook.INPUT, request)
+        return not dropping(self._checks.ruleset, Hook.INPUT, request)
 
     def _request(self, service: Service) -> Packet:
         return replace(self._checks.first_packet(service), state=NEW)
@@ -175,7 +148,7 @@ class InputFilters:
             request = self._request(service)
         except FeatureMissing:  # no nftables
             return
-        if any(chains_at(self._ruleset, Hook.INPUT, request)):
+        if any(chains_at(self._checks.ruleset, Hook.INPUT, request)):
             yield from self._try_clients(service, request)
 
     def _try_clients(self, service: Service, request: Packet) -> Iterator[Denial]:
@@ -187,7 +160,7 @@ class InputFilters:
         client_number = _lowest_address_from(0, spans)
         while client_number is not None:
             client = address_class(client_number)
-            simulation = Simulation(self._ruleset)
+            simulation = Simulation(self._checks.ruleset)
             for link in links:
                 attempts += 1
                 if attempts > MAX_ATTEMPTS:

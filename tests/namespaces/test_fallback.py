@@ -84,11 +84,15 @@ def test_a_reload_that_would_close_a_service_is_refused_and_the_keyword_opens_it
     eventually(lambda: is_served(chain), within=20, what=chain.daemon.tail)
 
 
-def test_a_ban_on_all_ports_closes_nothing_and_is_critical(chain):
-    ban(chain, "ip saddr 203.0.113.9 drop")
+def test_a_ban_on_all_ports_lets_no_new_service_open_and_closes_none_that_runs(chain):
+    ban(chain, f"ip saddr {CLIENT[4]} tcp dport 22 drop")
     chain.run(WEB)
+    ban(chain, f"ip saddr {CLIENT[4]} drop")
+    chain.daemon.config.write_text(WEB + OTHER)
+    assert "would bypass the firewall" in refusal(chain, "reload")
+    chain.daemon.stop()
     chain.run(WEB, OTHER)
-    assert (is_served(chain), is_served(chain, 81)) == (True, True)
+    assert (is_served(chain), is_served(chain, 81)) == (True, False)
     text = eventually(lambda: chain.problems().get("filter_bypassed"), within=20, what=chain.daemon.tail)
     assert "critical" in text
 
@@ -137,8 +141,8 @@ def test_a_service_that_last_ran_on_ipvs_is_closed(chain):
     assert not is_served(chain)
 
 
-def test_a_start_closes_a_removed_service_that_the_files_bring_back(chain):
+def test_a_start_opens_a_removed_service_that_the_files_bring_back(chain):
     chain.run(WEB, OTHER)
     chain.run(OTHER)
     boot(chain)
-    assert (is_served(chain, 81), is_served(chain)) == (True, False)
+    assert (is_served(chain, 81), is_served(chain)) == (True, True)

@@ -174,47 +174,25 @@ def test_iptables_legacy_is_reported_unless_its_input_is_empty(hosts, program, v
         assert severities(node, version=version) == expected, command
 
 
-MANY_BANS = "\n".join(f"ip saddr 9.{number // 250}.{number % 250}.1 drop" for number in range(1500))
 BANNED = "set banned { type ipv4_addr; flags interval; elements = { 9.9.9.9, 62.0.0.0/8, 203.0.113.0/24 }; }"
 
 
 @pytest.mark.parametrize(
-    ("rules", "more", "restricts"),
+    ("rules", "more", "expected"),
     [
-        ("ip saddr 203.0.113.9 drop", "", False),
-        ('iifname "eth0" ip saddr 10.0.0.0/8 counter reject', "", False),
-        ("ip saddr @banned drop", BANNED, False),
-        ("ip saddr 9.9.9.9 jump logged", "chain logged { counter; drop; }", False),
-        ("ip saddr 9.9.9.9 drop\ntcp dport { 22, 80 } accept\ndrop", "", False),
-        pytest.param(MANY_BANS, "", False, id="many bans"),
-        pytest.param(f"{MANY_BANS}\nip saddr 10.0.0.17 tcp dport 80 drop", "", True, id="behind many bans"),
-        ("ip saddr 203.0.113.9 tcp dport 80 drop", "", True),
-        ("tcp dport { 80, 443 } jump web", "chain web { ip saddr 9.9.9.9 drop; }", True),
-        ("ip saddr 9.9.9.9 jump web", "chain web { tcp dport 80 drop; }", True),
-        ("ip saddr != 10.0.0.0/8 drop", "", True),
-        ("ip saddr != @banned drop", BANNED, True),
-        ("ip saddr 9.9.9.9 drop\nip saddr 10.0.0.0/8 accept\ndrop", "", True),
-        ("ip saddr 10.0.0.0/8 goto inner\ndrop", "chain inner { tcp dport 80 accept; drop; }", True),
-        ("ip saddr 10.0.0.0/8 accept\nip saddr 9.9.9.9 drop", "", False),
-        ("ip saddr 10.0.0.17 tcp dport 80 accept\nip saddr 10.0.0.0/8 drop", "", True),
-        ("ip saddr 10.0.0.17 accept\nip saddr { 10.0.0.0/8, 192.168.0.0/16 } drop", "", True),
-        ("ip saddr 10.0.0.0/24 ip saddr != 10.0.0.17 drop", "", True),
-        ("ip saddr 9.9.9.9 tcp dport 1-1023 drop", "", True),
-        ("ip6 saddr 2001:db8::9 drop", "", False),
-        ("ip6 saddr != fd00::/8 drop", "", True),
+        ("ip saddr 203.0.113.9 drop", "", ["critical"]),
+        ("ip saddr 172.16.0.0/12 counter reject", "", ["critical"]),
+        ("ip saddr @banned drop", BANNED, ["critical"]),
+        ("ip saddr 9.9.9.9 jump logged", "chain logged { counter; drop; }", ["critical"]),
+        ("ip saddr 9.9.9.9 drop\ntcp dport { 22, 80 } accept\ndrop", "", ["critical"]),
+        ("tcp dport { 80, 443 } jump web", "chain web { ip saddr 9.9.9.9 drop; }", ["critical"]),
+        ("ip saddr != @banned drop", BANNED, ["critical"]),
+        ("ip6 saddr 2001:db8::9 drop", "", ["critical"]),
+        ("tcp dport 22 ip saddr @banned reject", BANNED, []),
+        ("ip saddr 9.9.9.9 jump ssh", "chain ssh { tcp dport 22 drop; }", []),
     ],
 )
-def test_a_ban_on_all_ports_is_critical_but_no_restriction(hosts, rules, more, restricts):
+def test_a_ban_is_critical_unless_it_is_for_another_port(hosts, rules, more, expected):
     node, _ = hosts
-    version = 6 if "ip6" in rules else 4
     set_filter(node, rules, more)
-    body = f"lb_kind NAT\nprotocol TCP\nreal_server {client(99, version)} 80 {{\n}}"
-    config = loaded(f"virtual_server {NODE[version]} 80 {{\n{body}\n}}\n").config
-
-    def read():
-        with contextlib.closing(NodeChecks(config, "nftables")) as checks:
-            (service,) = services_of(config, config.virtual_servers)
-            return InputFilters(checks, Policies(config)).restriction(service)
-
-    assert bool(node.call(read)) == restricts
-    assert severities(node, version=version) == ["critical"]
+    assert severities(node, version=6 if "ip6" in rules else 4) == expected

@@ -4,12 +4,11 @@ Packets of IPVS pass the hook `input`, and those of the nftables dataplane do no
 IPVS, a service would admit the clients that `input` denies. Such a service gets no servers, until the
 firewall or the configuration changes. Other services are not affected.
 
-Closing is an outage, so it needs a rule about this service: one for its port, or one that admits only some
-clients. A ban of addresses on all ports closes nothing. Neither does any rule close a service that has run on
-nftables, also if it was removed since, because a rollback must be able to bring it back. The diagnosis
-reports both as `filter_bypassed`. The state directory has a record of these services, so that a boot does not
-close them either. A reload that would close a service, or bring one back past such a rule, is refused.
-A start cannot ask, so to it a removed service that the files bring back is new.
+Closing is an outage, so it needs a rule that certainly denies a client of this service. No rule closes a
+service that has run on nftables, also if it was removed since, because a rollback must be able to bring it
+back. The diagnosis reports such a service as `filter_bypassed`. The state directory has a record of these
+services, so that a boot does not close them either. A reload that would close a service, or bring one back
+past such a rule, is refused.
 """
 
 from __future__ import annotations
@@ -54,17 +53,11 @@ FAILURE: Final = Problem("diagnosis_failed", "cannot examine the firewall of thi
 
 
 class FallbackGuard(Component):
-    """The component that withholds such services. `is_automatic`: no option has chosen the dataplane.
-
-    `started` is the configuration with which the process has started, unless that is a saved generation.
-    """
+    """The component that withholds such services. `is_automatic`: no option has chosen the dataplane."""
 
     name = "fallback"
 
-    def __init__(
-        self, writer: TableWriter, state: StateDirectory, *, is_automatic: bool, started: Config
-    ) -> None:
-        self._started = _names(started) if is_automatic and writer.dataplane.name == NFTABLES else set()
+    def __init__(self, writer: TableWriter, state: StateDirectory, *, is_automatic: bool) -> None:
         self._writer = writer
         self._state = state
         self._dataplane = writer.dataplane.name
@@ -134,7 +127,7 @@ class FallbackGuard(Component):
         """Return the services that last ran on nftables. Blocks."""
         self._saved = self._state.load(FILE, _parse_record)
         if self._saved is not None:
-            self._removed = [name for name in self._saved["removed"] if name not in self._started]
+            self._removed = self._saved["removed"]
             return {*self._saved["services"], *self._removed}
         # 0.10.0 did not record its dataplane, so its services may have run on nftables.
         last = Generations(self._state).newest()
@@ -193,8 +186,9 @@ def _restrictions(config: Config, services: Sequence[Service]) -> Iterator[tuple
         filters = InputFilters(checks, Policies(config))
         for service in services:
             # The sorry server gets clients too.
-            if evidence := filters.restriction(replace(service, servers=service.servers + service.sorry)):
-                yield service.key, evidence
+            for problem in filters.bypassed(replace(service, servers=service.servers + service.sorry)):
+                if problem.severity is Severity.CRITICAL:
+                    yield service.key, problem.evidence
 
 
 def _names(config: Config) -> set[str]:
