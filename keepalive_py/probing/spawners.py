@@ -146,7 +146,10 @@ class Spawner:
         return not self.is_closed
 
     def request(self, script: Script, request: Request) -> int:
-        """Ask for the start of a script, and return the number of the request. Raises OSError."""
+        """Ask for the start of a script, and return the number of the request.
+
+        Raises OSError, which is BlockingIOError while the socket is full of earlier requests.
+        """
         number = next(self._numbers)
         fields = (number, script.argv, script.link, dict(script.environment), time.monotonic())
         message = marshal.dumps(fields, MARSHAL_VERSION)

@@ -7,8 +7,9 @@ numbers: a SOCK_SEQPACKET socket, a pipe, and optionally the uid, the gid and th
     (number, argv, name, environment, time)      START on the pipe, unless it fails; later END on the socket
     (number,)                                    nothing; that script is not started if it still waits
 
-The daemon reads the pipe only when it needs a pid, so that a short script wakes it once. Each script has a
-thread from its request to its end, so a file system that hangs delays no other script.
+The daemon reads the pipe only when it needs a pid, so that a short script wakes it once. Each start takes a
+thread, so a file system that hangs delays no other script. One further thread waits for all running scripts,
+because threads count towards the limit of tasks that the scripts need.
 
 The spawner has no more rights than its scripts, and the daemon sends all signals itself. When the daemon
 closes the socket, the spawner ends, and its scripts go on.
@@ -28,13 +29,14 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 START = struct.Struct("qid")  # number, pid, seconds since the request
 END = struct.Struct("q?i")  # number, whether it has run, and its `returncode` or else the errno
 MAX_MESSAGE = 100_000  # bytes
-MAX_IDLE_THREADS = 8
+MAX_IDLE_THREADS = 3
+RECORD_TIMEOUT = 0.01  # seconds to wait for the record of a script that has ended at once
 SHELL = "/bin/sh"
 NAME = "keepalive-spawn"
 LIBRARY_PATH = "LD_LIBRARY_PATH"  # a Python may need it to find libpython; scripts do not get it
@@ -67,6 +69,9 @@ class Server:
         self._wanted: set[int] = set()  # the requests that have neither started nor been withdrawn
         self._lock = threading.Lock()
         self._idle = 1  # threads that read the next request
+        self._running: dict[int, tuple[int, subprocess.Popen[bytes]]] = {}  # by pid, each with its number
+        self._recorded = threading.Condition()  # guards `_running`
+        self._reaper = threading.Thread(target=_run_or_exit, args=(self._report_ends,))
 
     def serve(self) -> None:
         """Take requests. One thread always remains to read the next, and a surplus one returns."""
@@ -78,39 +83,65 @@ class Server:
             self._wanted.add(number)
             with self._lock:
                 self._idle -= 1
-                if not self._idle:
-                    with contextlib.suppress(RuntimeError):  # at the limit of tasks, the requests wait
-                        threading.Thread(target=self.run).start()
+                with contextlib.suppress(RuntimeError):  # at the limit of tasks, the requests wait
+                    if not self._reaper.is_alive():
+                        self._reaper.start()
+                    if not self._idle:
+                        threading.Thread(target=_run_or_exit, args=(self.serve,)).start()
                         self._idle += 1
-            os.write(self._channel, END.pack(number, *self._run_script(number, *request)))
+            if (failure := self._start_script(number, *request)) is not None:
+                os.write(self._channel, END.pack(number, False, failure))
             with self._lock:
                 if self._idle >= MAX_IDLE_THREADS and threading.current_thread() != threading.main_thread():
                     return
                 self._idle += 1
         os._exit(0)
 
-    def run(self) -> None:
-        try:
-            self.serve()
-        except Exception:  # the daemon has gone, or replaces this process
-            os._exit(1)
-
-    def _run_script(
+    def _start_script(
         self, number: int, argv: Sequence[str], name: str, variables: dict[str, str], requested_at: float
-    ) -> tuple[bool, int]:
+    ) -> int | None:
+        """Return the errno if the script is not started."""
         _touch(argv[0])
         if self._refusal or number not in self._wanted:
-            return False, self._refusal or errno.ECANCELED
+            return self._refusal or errno.ECANCELED
         self._wanted.discard(number)
+        if not self._reaper.is_alive():
+            return errno.EAGAIN
         environment = os.environ | variables if variables else None
         try:
             process = execute(argv, name, env=environment, process_group=0, close_fds=False)
         except OSError as error:
-            return False, error.errno or 0
+            return error.errno or 0
         except ValueError:  # an argument has a NUL
-            return False, errno.EINVAL
+            return errno.EINVAL
         os.write(self._starts, START.pack(number, process.pid, time.monotonic() - requested_at))
-        return True, process.wait()
+        with self._recorded:
+            self._running[process.pid] = number, process
+            self._recorded.notify()
+        return None
+
+    def _report_ends(self) -> None:
+        while True:
+            with self._recorded:
+                self._recorded.wait_for(lambda: self._running)
+            # WNOWAIT leaves a child that has failed to execute its file to the thread that has started it.
+            child = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT)
+            assert child is not None
+            with self._recorded:
+                if child.si_pid not in self._running:
+                    self._recorded.wait(RECORD_TIMEOUT)
+                # A child that is no script must not hide the ends of the others.
+                pids = [child.si_pid] if child.si_pid in self._running else list(self._running)
+                ended = [self._running.pop(pid) for pid in pids if self._running[pid][1].poll() is not None]
+            for number, process in ended:
+                os.write(self._channel, END.pack(number, True, process.returncode))
+
+
+def _run_or_exit(work: Callable[[], None]) -> None:
+    try:
+        work()
+    except Exception:  # the daemon has gone, or replaces this process
+        os._exit(1)
 
 
 def _touch(path: str) -> None:
@@ -159,7 +190,7 @@ def main() -> None:
     os.environ.pop(LIBRARY_PATH, None)
     with contextlib.suppress(OSError), open("/proc/self/comm", "w") as file:
         file.write(NAME)
-    Server(channel, starts, _become(*account) if account else 0).run()
+    _run_or_exit(Server(channel, starts, _become(*account) if account else 0).serve)
 
 
 if __name__ == "__main__":

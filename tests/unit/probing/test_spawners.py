@@ -21,7 +21,7 @@ from keepalive_py.probing import Credentials, Engine, children
 from keepalive_py.probing.children import ScriptHeldUp
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.system import disk, subprocesses
-from keepalive_py.system.spawner import DISREGARDED
+from keepalive_py.system.spawner import DISREGARDED, MAX_IDLE_THREADS
 
 pytestmark = pytest.mark.slow
 
@@ -159,6 +159,34 @@ async def test_a_spawner_needs_no_file_of_this_package(launcher, tmp_path):
 async def test_many_scripts_run_at_once(launcher, tmp_path):
     text = f"echo >> {tmp_path}/count; until test $(wc -l < {tmp_path}/count) = 30; do sleep 0.1; done"
     assert await asyncio.gather(*(start(launcher, shell(text)) for _ in range(30))) == [SUCCESS] * 30
+
+
+async def test_a_burst_of_scripts_waits_for_room_in_the_socket(launcher):
+    outcomes = [start(launcher, shell(f"exit {number} #{'x' * 50_000}")) for number in range(40)]
+    assert await asyncio.gather(*outcomes) == [Exit(status=number) for number in range(40)]
+
+
+async def test_a_script_that_is_cancelled_while_it_waits_for_room_never_runs(launcher, tmp_path):
+    burst = [start(launcher, shell(f"true #{'x' * 50_000}")) for _ in range(40)]
+    launcher.start(shell(f"touch {tmp_path}/ran #{'x' * 50_000}"), 30, pytest.fail).cancel()
+    await asyncio.gather(*burst)
+    await until(lambda: not launcher.running)
+    assert not (tmp_path / "ran").exists()
+
+
+async def test_running_scripts_keep_no_threads(launcher, tmp_path):
+    tasks = f"/proc/{await spawner_pid(launcher, tmp_path)}/task"
+    scripts = [launcher.start(shell("exec sleep 60"), 60, pytest.fail) for _ in range(20)]
+    await until(lambda: all(script.pid for script in scripts))
+    await until(lambda: len(os.listdir(tasks)) <= MAX_IDLE_THREADS + 2)
+
+
+async def test_scripts_that_cannot_be_executed_hide_the_end_of_no_other(launcher):
+    missing = Script(("/no/such/program",), "missing")
+    outcomes = [
+        start(launcher, script) for number in range(30) for script in (shell(f"exit {number}"), missing)
+    ]
+    assert (await asyncio.gather(*outcomes))[::2] == [Exit(status=number) for number in range(30)]
 
 
 @pytest.fixture
