@@ -43,6 +43,14 @@ def test_the_whole_table():
     assert loaded("global_defs {\nnftables_ipvs\n}\n" + GROUP).config is not None
 
 
+@pytest.mark.parametrize(("ranges", "users", "fits"), [(31, 1, False), (30, 2, True), (31, 0, True)])
+def test_the_local_addresses_that_services_use_count_once_towards_the_table(ranges, users, fits):
+    spans = "".join(f"10.{number}.0.0-10.{number}.255.255 lo\n" for number in range(100, 100 + ranges))
+    body = "lb_kind FNAT\nprotocol TCP\nladdr_group_name pool\nreal_server 10.0.0.1 80 {\n}\n"
+    services = "".join(f"virtual_server 192.0.2.1 {80 + number} {{\n{body}}}\n" for number in range(users))
+    assert ("table-too-large" not in codes(f"local_address_group pool {{\n{spans}}}\n{services}")) == fits
+
+
 @pytest.mark.parametrize(("depth", "expected"), [(100, []), (101, ["too-deep"])])
 def test_includes_in_each_other(depth, expected):
     assert codes(*(f"include /{number + 1}\n" for number in range(depth)), "#\n") == expected

@@ -54,7 +54,7 @@ ROWS = [
      "before long ones are expanded", "ignored"),
     ("addresses in a line of a group", f"{virtual_server_group.MAX_SERVICES:,}",
      "the range is truncated; a line of local addresses is ignored"),
-    ("services and destinations of the table", f"{table_size.MAX_ENTRIES:,}", REFUSED),
+    ("services, destinations and local addresses of the table", f"{table_size.MAX_ENTRIES:,}", REFUSED),
     ("the loops and macros of a template",
      f"must end within {template.RENDER_TIMEOUT:g} s of wall-clock time after rendering begins", REFUSED),
     ("the whole process that reads the values and renders a template",
