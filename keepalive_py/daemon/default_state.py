@@ -1,7 +1,9 @@
 """Gives the default state directory to the daemon with the default pid file, of which a host has one.
 
-A daemon removes the services that its state directory records and its files lack. So one that is started with
-other files, as for a test while the unit is stopped, must neither read nor change that directory.
+A daemon removes the services that its state directory records and its files lack. So if the last daemon was
+given the directory, by `--state-directory` or by systemd, one with other files neither reads nor changes it,
+as in a test while the unit is stopped. Otherwise nothing tells a test from a renamed file, and the next
+daemon takes the directory with its drains.
 """
 
 from __future__ import annotations
@@ -15,8 +17,9 @@ from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.daemon.stored_data import TAKEN_VARIABLE, state_owner_of
+from keepalive_py.daemon.stored_data import BY_DEFAULT_VARIABLE, TAKEN_VARIABLE, StateOwner, state_owner_of
 from keepalive_py.sources.rendered import name_of
+from keepalive_py.system import log
 from keepalive_py.system.options import STATE_VARIABLE, state_path
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -33,27 +36,32 @@ def load_with_default_state(options: Options) -> LoadedConfig:
     existing = STATE_DIRECTORY if os.path.isdir(STATE_DIRECTORY) else os.path.dirname(STATE_DIRECTORY)
     if not (needs_one and _has_default_pid_file(options, GlobalDefs()) and os.access(existing, os.W_OK)):
         return load_at_start(options)
-    if reason := _why_taken(options):
+    directory = StateDirectory(STATE_DIRECTORY, read_only=True)
+    owner = state_owner_of(directory)
+    reason = _why_foreign(options, directory, owner)
+    if not reason or owner is None or owner.is_by_default:
+        os.environ[STATE_VARIABLE] = STATE_DIRECTORY
         loaded = load_at_start(options)
-        if _has_default_pid_file(options, loaded.settings):
-            os.environ[TAKEN_VARIABLE] = reason
-        return loaded
-    os.environ[STATE_VARIABLE] = STATE_DIRECTORY
+        # The files can choose another pid file, and a generation of other files must not run in their place.
+        if _has_default_pid_file(options, (loaded.instead_of or loaded).settings) and not (
+            reason and loaded.instead_of
+        ):
+            os.environ[BY_DEFAULT_VARIABLE] = "1"
+            return loaded
+        del os.environ[STATE_VARIABLE]
     loaded = load_at_start(options)
-    if _has_default_pid_file(options, (loaded.instead_of or loaded).settings):  # the files can choose another
-        return loaded
-    del os.environ[STATE_VARIABLE]
-    return load_at_start(options)
+    if reason and _has_default_pid_file(options, loaded.settings):
+        os.environ[TAKEN_VARIABLE] = reason
+        log.event(f"The daemon runs without the state directory {STATE_DIRECTORY}, because {reason}")
+    return loaded
 
 
-def _why_taken(options: Options) -> str:
-    """Return why the default directory is another daemon's, or "".
+def _why_foreign(options: Options, directory: StateDirectory, owner: StateOwner | None) -> str:
+    """Return why the state in the default directory is another daemon's, or "".
 
     That daemon need not run: at a boot, it may only start after this one. Our unit names the directory with
     any pid file.
     """
-    directory = StateDirectory(STATE_DIRECTORY, read_only=True)
-    owner = state_owner_of(directory)
     if owner is not None and owner.pid_file != paths(Options(), GlobalDefs()).pid:
         return f"it belongs to the daemon with the pid file {owner.pid_file}"
     generations = Generations(directory)

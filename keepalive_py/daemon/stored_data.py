@@ -36,6 +36,7 @@ from keepalive_py.system.stored_files import UnreadableFile, unreadable_files
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 __all__ = [
+    "BY_DEFAULT_VARIABLE",
     "TAKEN_VARIABLE",
     "Owner",
     "StateOwner",
@@ -52,6 +53,7 @@ ANNOUNCER_DIRECTORY: Final = Format("announcer_directory.json", 1)
 # In the default state directory. It is a file of its own, because another daemon's announcer can be there.
 STATE_OWNER: Final = Format("state_owner.json", 1)
 TAKEN_VARIABLE: Final = "KEEPALIVE_PY_STATE_TAKEN"  # why `default_state` has not given that directory to us
+BY_DEFAULT_VARIABLE: Final = "KEEPALIVE_PY_STATE_BY_DEFAULT"  # set if `default_state` has given it to us
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +77,16 @@ class StateOwner:
 
     pid_file: str
     working_directory: str  # at its start; "" if it is unknown
+    is_by_default: bool  # neither `--state-directory` nor systemd has named the directory
 
 
 def state_owner_of(directory: StateDirectory) -> StateOwner | None:
     def parse(saved: Json) -> StateOwner:
-        return StateOwner(typed(saved["pid_file"], str), typed(saved.get("working_directory", ""), str))
+        return StateOwner(
+            typed(saved["pid_file"], str),
+            typed(saved.get("working_directory", ""), str),
+            typed(saved.get("is_by_default", False), bool),
+        )
 
     return directory.load(STATE_OWNER, parse)
 
@@ -103,7 +110,7 @@ class StoredData(Component):
         self._retries: asyncio.Task[None] | None = None
         control = absolute_path(paths.control) if paths.control else ""
         self._owner = Owner(control, state.path)
-        self._state_owner = StateOwner(paths.pid, upgrade.DIRECTORY)
+        self._state_owner = StateOwner(paths.pid, upgrade.DIRECTORY, BY_DEFAULT_VARIABLE in os.environ)
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
         self._unreadable: dict[str, list[UnreadableFile]] = {}  # by directory, at its last listing

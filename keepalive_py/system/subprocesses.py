@@ -40,7 +40,8 @@ WITHHELD_FROM_SCRIPTS: Final = frozenset({
     "NOTIFY_SOCKET", "WATCHDOG_PID", "WATCHDOG_USEC", "MAINPID", "MANAGERPID", "SYSTEMD_EXEC_PID",
     "LISTEN_FDS", "LISTEN_FDNAMES", "LISTEN_PID", "LISTEN_PIDFDID", "FDSTORE",
     "JOURNAL_STREAM", "MEMORY_PRESSURE_WATCH", "MEMORY_PRESSURE_WRITE",
-    "KEEPALIVE_PY_STATE_DIRECTORY", "KEEPALIVE_PY_STATE_TAKEN",  # a start sets them without systemd
+    # A start sets these without systemd.
+    "KEEPALIVE_PY_STATE_DIRECTORY", "KEEPALIVE_PY_STATE_TAKEN", "KEEPALIVE_PY_STATE_BY_DEFAULT",
 })  # fmt: skip
 PASSED_TO_TOOLS: Final = ("HOME", "LOGNAME", "SHELL", "TMPDIR", "TZ", "USER")
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

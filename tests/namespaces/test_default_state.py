@@ -24,6 +24,7 @@ SAVED = "ls /var/lib/keepalive_py/config"
 CONTENT = "find /var/lib/keepalive_py -type f -exec sha256sum {} + | sort"
 IN_FOREGROUND = f"cd {{}}; {DAEMON} -n -f keepalived.conf </dev/null >/dev/null 2>&1 &"
 WITH_VALUES = f"{DAEMON} --template /run/test/lb.conf.j2 --values "
+GIVEN = "export STATE_DIRECTORY=/var/lib/keepalive_py; "  # as by systemd
 TAKEN = "state_directory_taken"
 
 
@@ -109,14 +110,14 @@ def leave_state(box, command):
     ],
     ids=["another file", "an included file", "the same relative name", "other values"],
 )
-def test_a_daemon_with_other_files_leaves_the_directory_alone_and_says_so(box, first, second):
+def test_a_daemon_with_other_files_leaves_a_given_directory_alone_and_says_so(box, first, second):
     box.run("mkdir /run/test")
     box.write("/run/test/keepalived.conf", SERVICE.replace("10 80", "10 81"))
     box.write("/run/test/including.conf", f"{SERVICE}include /run/test/keepalived.conf\n")
     box.write("/run/test/lb.conf.j2", SERVICE.replace("10 80", "10 {{ port }}"))
     box.write("/run/test/one.yaml", "port: 80\n")
     box.write("/run/test/two.yaml", "port: 81\n")
-    stored = leave_state(box, first)
+    stored = leave_state(box, f"({GIVEN}{first})")
 
     box.run(second)
     box.wait(f"{CTL} servers")
@@ -129,8 +130,34 @@ def test_a_daemon_with_other_files_leaves_the_directory_alone_and_says_so(box, f
     assert TAKEN not in problems(box)
 
 
+def test_a_template_takes_the_directory_and_the_overrides_of_a_daemon_that_had_it_by_default(box):
+    leave_state(box, DAEMON)
+    box.write("/run/lb.conf.j2", SERVICE.replace("10 80", "10 {{ port }}"))
+    box.write("/run/values.yaml", "port: 80\n")
+    start(box, "--template /run/lb.conf.j2 --values /run/values.yaml")
+    assert "192.0.2.11" in box.run(f"{CTL} overrides")
+    assert TAKEN not in problems(box)
+
+
+def test_other_files_that_are_damaged_do_not_start_the_generation_of_the_former_ones(box):
+    stored = leave_state(box, DAEMON)
+    box.write("/run/other.conf", SERVICE.replace("real_server 192.0.2.11", "real_servr 192.0.2.11"))
+    start(box, "-f /run/other.conf")
+    assert (TAKEN in problems(box), "config_on_hold" in problems(box)) == (True, False)
+    stop(box)
+    assert box.run(CONTENT) == stored
+
+
+def test_a_daemon_that_is_denied_the_directory_logs_that(box):
+    leave_state(box, f"{DAEMON} --state-directory /var/lib/keepalive_py")
+    _, output = box.call(f"timeout 60 {DAEMON} -n -l -f /etc/keepalived/other.conf")
+    assert (
+        f"without the state directory /var/lib/keepalive_py, because it has the state of {CONFIG}" in output
+    )
+
+
 def test_another_name_of_the_same_file_keeps_the_directory(box):
-    leave_state(box, IN_FOREGROUND.format("/etc/keepalived"))
+    leave_state(box, f"({GIVEN}{IN_FOREGROUND.format('/etc/keepalived')})")
     box.run("ln -s /etc/keepalived /run/link")
     start(box, "-f /run/link/keepalived.conf")
     assert "192.0.2.11" in box.run(f"{CTL} overrides")
@@ -138,7 +165,7 @@ def test_another_name_of_the_same_file_keeps_the_directory(box):
 
 @pytest.mark.release  # too long for CI
 def test_the_problem_outlasts_an_upgrade_and_its_remedy_cures_it_for_good(box):
-    leave_state(box, DAEMON)
+    leave_state(box, f"{DAEMON} --state-directory /var/lib/keepalive_py")
     box.run(f"mv {CONFIG} /run/renamed.conf")
     start(box, "-f /run/renamed.conf -g/run/log")
     box.run(f"kill -{int(upgrade.SIGNAL)} $(cat /run/keepalived.pid)")
@@ -164,7 +191,7 @@ def test_a_daemon_with_other_files_leaves_the_services_of_the_nftables_dataplane
     service = SERVICE.replace("protocol TCP", "protocol TCP\nlvs_method NAT")
     box.write(CONFIG, service)
     box.write("/run/other.conf", service.replace("192.0.2.10", "192.0.2.20"))
-    start(box, "--dataplane nftables -I")
+    start(box, "--dataplane nftables -I --state-directory /var/lib/keepalive_py")
     box.wait(f"{CTL} table | grep -F 192.0.2.10:80")
     stop(box)
     start(box, "--dataplane nftables -f /run/other.conf")
