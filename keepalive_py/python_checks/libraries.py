@@ -15,7 +15,7 @@ EXTRAS: Final = {
     "mysql": {"aiomysql": "aiomysql[rsa]>=0.3"},
     "pgsql": {"asyncpg": "asyncpg>=0.32"},
     "ldap": {"ldap3": "ldap3>=2.9.1"},
-    "grpc": {"grpclib": "grpclib>=0.4.7", "google.protobuf": "protobuf>=4"},
+    "grpc": {"grpclib": "grpclib>=0.4.7", "google.protobuf": "protobuf>=4.21.1"},
 }
 PACKAGE_PREFIX: Final = "/usr/lib/keepalive-py"  # the environment of our packages, which has no pip
 LOCAL_LIBRARIES: Final = "/usr/local/lib/keepalive-py"
