@@ -4,6 +4,7 @@ import re
 from pathlib import Path
 from types import SimpleNamespace
 
+import affected
 import pytest
 import tiers
 
@@ -55,3 +56,25 @@ def test_the_guide_for_contributors_names_tests_that_exist():
     paths = TEST_PATH.findall((ROOT / "CONTRIBUTING.md").read_text())
     assert paths
     assert [path for path in paths if not (ROOT / path).exists()] == []
+
+
+def test_each_row_of_that_guide_names_files_that_exist_and_a_suite():
+    table = affected.read_table()
+    assert len(table) > 20
+    assert [path for path, suites in table.items() if not suites or not (ROOT / path).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("files", "suites"),
+    [
+        (["docs/bgp.md", "tests/unit/test_tiers.py", "tests/lab/README.md"], []),
+        (["keepalive_py/cluster/ends.py", "keepalive_py/pools/members.py"], [
+            "tests/cluster", "tests/kernel/test_dns_pools_ipvs.py", "tests/namespaces/test_dns_pools.py",
+        ]),
+        (["tests/vrrp/test_snmp.py", "tests/vrrp/test_deleted.py"], ["tests/vrrp/test_snmp.py"]),
+        (["keepalive_py/vrrp/process.py", "keepalive_py/system/disk.py"], ["all"]),
+        (["tests/lab/chain.py"], ["all"]),
+    ],
+)  # fmt: skip
+def test_a_change_selects_its_suites_or_else_all(files, suites):
+    assert affected.affected(files) == suites
