@@ -115,7 +115,9 @@ async def test_new_settings_reach_new_scripts_and_leave_running_ones(launcher, t
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 async def test_a_spawner_that_a_script_ends_is_replaced_and_leaves_results_unknown(launcher, number):
-    outcome = await start(launcher, shell(f"kill -{number} $PPID; exit 1"), timeout=0.5)
+    # Until the signal has taken effect, another thread of the spawner can still report the script's end.
+    wait = "while grep -qs '^State:.[RSD]' /proc/$PPID/status; do sleep 0.01; done"
+    outcome = await start(launcher, shell(f"kill -{number} $PPID; {wait}; exit 1"), timeout=0.5)
     assert isinstance(outcome, LocalProbeError)
     assert await start(launcher, shell("exit 2")) == Exit(status=2)
 
