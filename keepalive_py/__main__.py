@@ -12,7 +12,7 @@ def run() -> None:
     The garbage collector during the start, and the cleanup at exit, would only visit objects that are needed
     until the end anyway. Together they would take a quarter of the CPU time of the configuration test (`-t`).
     So the collector is disabled before the imports, and the process ends with `os._exit`."""
-    gc.disable()  # the daemon enables it when it has read its configuration (`system/gc_control.py`)
+    gc.disable()  # until `cli.start.run_event_loop`
     from keepalive_py.cli.daemon import main
 
     status = main(is_whole_program=True)

@@ -6,7 +6,6 @@ it needs no root, and does not disturb the real daemon on the same host.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shlex
 import sys
@@ -30,7 +29,6 @@ from keepalive_py.system import disk, late_imports, log, log_setup, process
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.subprocesses import reset_signals
 from keepalive_py.system.systemd import ServiceNotifier
-from keepalive_py.system.tasks import LookupLoop
 
 __all__ = ["run_checks_only"]
 
@@ -59,8 +57,7 @@ def run_checks_only(given: Options) -> int:
             log.event(remark)
         reset_signals()
         process.raise_descriptor_limit(log.event, process.DAEMON_DESCRIPTORS)
-        with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            return runner.run(run_until_stopped(options, loaded))
+        return start.run_event_loop(run_until_stopped(options, loaded))
     finally:
         disk.flush()
         log_setup.OUTPUTS.close()

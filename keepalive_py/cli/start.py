@@ -15,7 +15,7 @@ import dataclasses
 import gc
 import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from keepalive_py.cli.output import print_diagnostics
@@ -37,7 +37,7 @@ from keepalive_py.system import disk, forked, identity, late_imports, log, log_s
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.background import Starter, leave_starter
 from keepalive_py.system.conditions import Condition, unwritten
-from keepalive_py.system.gc_control import gc_frozen_after, map_large_blocks
+from keepalive_py.system.gc_control import enable_collector, gc_frozen_after, map_large_blocks
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.pidfile import AlreadyRunning, PidFile
 from keepalive_py.system.spawner import restore_locale_variable
@@ -351,8 +351,7 @@ def run_daemon(
         this_process, add_checkers_pid, on_running=starter.finish if starter else lambda: None
     )
     try:
-        with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            status = runner.run(run_until_stopped(options, first, files, process_settings))
+        status = run_event_loop(run_until_stopped(options, first, files, process_settings))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
             # Undo the configured process settings. The new program would take what it inherits for the
@@ -366,6 +365,13 @@ def run_daemon(
     return status
 
 
+def run_event_loop(daemon: Coroutine[Any, Any, int]) -> int:
+    """Run a daemon of any role until it ends, with the garbage collector on. Return its exit status."""
+    enable_collector()
+    with asyncio.Runner(loop_factory=LookupLoop) as runner:
+        return runner.run(daemon)
+
+
 async def run_until_stopped(
     options: Options, first: FirstConfig, files: Paths, process_settings: ProcessSettings
 ) -> int:
@@ -373,13 +379,10 @@ async def run_until_stopped(
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
         return await RealServer(options, first.loaded, ServiceNotifier.take_over()).run()
-    # No automatic collection until `DaemonRuntime` enables it after its start. The imports are frozen below.
-    gc.disable()
-    # Imported only now, so that it runs in parallel with the imports of the VRRP process.
-    from keepalive_py.daemon.runtime import DaemonRuntime
+    with gc_frozen_after(is_start=True):
+        # Imported only now, so that it runs in parallel with the imports of the VRRP process.
+        from keepalive_py.daemon.runtime import DaemonRuntime
 
-    gc.collect()
-    gc.freeze()
     return await DaemonRuntime(
         options, first.take(), files, ServiceNotifier.take_over(), process_settings=process_settings
     ).run()

@@ -225,6 +225,7 @@ class ProbeRun:
             except StopIteration as stop:
                 return self._finish(stop.value)
             except ProbeFailed as failure:
+                failure.__traceback__ = None  # it refers to this frame, and would leave a cycle to collect
                 return self._finish(Failed(failure.reason, failure.detail))
             except Exception as error:  # a bug in a checker must not take a server out of service
                 self.context.report_bug(error)

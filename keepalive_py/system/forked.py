@@ -25,6 +25,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from keepalive_py.system import identity, upgrade
 from keepalive_py.system.atomic_write import open_null
+from keepalive_py.system.gc_control import enable_collector
 from keepalive_py.system.subprocesses import reset_signals, tool_environment
 
 __all__ = ["Forked", "confirm", "dismiss", "prepare", "take"]
@@ -145,9 +146,7 @@ def _run_child(
         channel = _receive_descriptors(connection)
         # As `worker.run_worker` expects it: the last argument is the descriptor of the channel.
         sys.argv = [name, *words, str(channel)]
-        gc.collect()
-        gc.freeze()
-        gc.enable()
+        enable_collector()
         status = 0 if channel is None else main()
     except BaseException:  # the boundary of the process
         traceback.print_exc()

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from keepalive_py.system.gc_control import THAW_GROWTH, count_growth_from_here, gc_frozen_after
+from keepalive_py.system.gc_control import THAW_GROWTH, count_growth_from_here, gc_frozen_after, gc_paused
 
 
 class Request:
@@ -68,6 +68,15 @@ def test_a_collector_that_was_off_stays_off():
         assert not gc.isenabled()
     finally:
         gc.enable()
+
+
+def test_pauses_that_overlap_end_with_the_last():
+    first, second = gc_paused(), gc_paused()
+    first.__enter__()
+    with second:
+        first.__exit__(None, None, None)
+        assert not gc.isenabled()
+    assert gc.isenabled()
 
 
 @pytest.mark.slow
