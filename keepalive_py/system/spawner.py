@@ -71,7 +71,7 @@ class Server:
         self._idle = 1  # threads that read the next request
         self._running: dict[int, tuple[int, subprocess.Popen[bytes]]] = {}  # by pid, each with its number
         self._recorded = threading.Condition()  # guards `_running`
-        self._reaper = threading.Thread(target=_run_or_exit, args=(self._report_ends,))
+        self._has_reaper = False  # the thread that waits for the scripts
 
     def serve(self) -> None:
         """Take requests. One thread always remains to read the next, and a surplus one returns."""
@@ -84,8 +84,9 @@ class Server:
             with self._lock:
                 self._idle -= 1
                 with contextlib.suppress(RuntimeError):  # at the limit of tasks, the requests wait
-                    if not self._reaper.is_alive():
-                        self._reaper.start()
+                    if not self._has_reaper:  # since Python 3.13, a `Thread` cannot try to start again
+                        threading.Thread(target=_run_or_exit, args=(self._report_ends,)).start()
+                        self._has_reaper = True
                     if not self._idle:
                         threading.Thread(target=_run_or_exit, args=(self.serve,)).start()
                         self._idle += 1
@@ -105,7 +106,7 @@ class Server:
         if self._refusal or number not in self._wanted:
             return self._refusal or errno.ECANCELED
         self._wanted.discard(number)
-        if not self._reaper.is_alive():
+        if not self._has_reaper:
             return errno.EAGAIN
         environment = os.environ | variables if variables else None
         try:

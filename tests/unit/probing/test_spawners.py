@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -21,7 +22,7 @@ from keepalive_py.probing import Credentials, Engine, children
 from keepalive_py.probing.children import ScriptHeldUp
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.system import disk, subprocesses
-from keepalive_py.system.spawner import DISREGARDED, MAX_IDLE_THREADS
+from keepalive_py.system.spawner import DISREGARDED, MAX_IDLE_THREADS, NAME
 
 pytestmark = pytest.mark.slow
 
@@ -63,6 +64,10 @@ async def number_in(file):
 async def spawner_pid(launcher, directory):
     assert await start(launcher, shell(f"echo $PPID > {directory}/parent")) == SUCCESS
     return await number_in(directory / "parent")
+
+
+def address_space(pid):
+    return int(Path(f"/proc/{pid}/statm").read_text().split()[0]) * resource.getpagesize()
 
 
 def has_ended(pid):
@@ -181,6 +186,19 @@ async def test_running_scripts_keep_no_threads(launcher, tmp_path):
     scripts = [launcher.start(shell("exec sleep 60"), 60, pytest.fail) for _ in range(20)]
     await until(lambda: all(script.pid for script in scripts))
     await until(lambda: len(os.listdir(tasks)) <= MAX_IDLE_THREADS + 2)
+
+
+async def test_a_spawner_that_got_no_thread_for_its_first_script_runs_later_ones(launcher):
+    spawner = launcher.spawners.of(None)
+    await until(lambda: spawner._process is not None)
+    pid = spawner._process.pid
+    await until(lambda: Path(f"/proc/{pid}/comm").read_text().strip() == NAME)
+    limits = resource.prlimit(pid, resource.RLIMIT_AS)
+    # No stack fits. Unlike the limit of tasks, this one also applies to root.
+    resource.prlimit(pid, resource.RLIMIT_AS, (address_space(pid) + 2**20, limits[1]))
+    assert isinstance(await start(launcher, shell("true")), LocalProbeError)
+    resource.prlimit(pid, resource.RLIMIT_AS, limits)
+    assert await start(launcher, shell("true")) == SUCCESS
 
 
 async def test_scripts_that_cannot_be_executed_hide_the_end_of_no_other(launcher):
