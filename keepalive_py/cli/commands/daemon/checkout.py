@@ -24,7 +24,6 @@ from keepalive_py.sources.files import content_of
 __all__ = ["offered", "read_checkout"]
 
 MAX_COMMITS: Final = 100_000  # among which the cluster's commit is looked for
-MAX_RECENT: Final = 200  # commits whose texts count as seen
 GIT_TIMEOUT: Final = 60.0  # seconds
 SUBMODULE: Final = "160000"  # a mode in `git ls-files`
 SPARSE: Final = "S"  # its tag for a file that git does not look for
@@ -169,16 +168,8 @@ def _require_whole(root: Path, patterns: Sequence[str], files: Collection[str]) 
 
 def _history(root: Path, commit: str, files: Mapping[str, bytes]) -> Checkout:
     commits = _git(root, "rev-list", "--topo-order", f"--max-count={MAX_COMMITS}", commit).split()
-    options = ("--format=%H", "--raw", "--no-abbrev", "--no-renames", "--no-show-signature", "--no-color")
-    blobs: dict[str, list[str]] = {}
-    written: list[str] = []
-    for line in _git(root, "log", *options, f"--max-count={MAX_RECENT}", commit, "--", ".").splitlines():
-        if line.startswith(":"):  # :OLD_MODE NEW_MODE OLD_BLOB NEW_BLOB STATUS PATH
-            written.append(line.split()[3])
-        elif line:
-            written = blobs.setdefault(line, [])
     is_shallow = _git(root, "rev-parse", "--is-shallow-repository").strip() == "true"
-    return Checkout(files, commits, blobs, is_shallow=is_shallow)
+    return Checkout(files, commits, is_shallow=is_shallow)
 
 
 def _uncommitted(root: Path, patterns: Sequence[str], targets: Collection[str]) -> list[str]:
