@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
 from keepalive_py.client.formats import timestamp
+from keepalive_py.config.reasons import TAKEN_BACK, WOULD_CHANGE
 
 Json = dict[str, Any]
 
@@ -48,5 +50,16 @@ def reason_lines(summary: str, reasons: Sequence[str]) -> list[str]:
     not quote the first reason says something else, and is kept.
     """
     if len(reasons) > 1 and reasons[0] in summary:
-        return [f"{len(reasons)} reasons:", *(f"- {reason}" for reason in reasons)]
-    return [summary]
+        lines = [f"{len(reasons)} reasons:", *(f"- {reason}" for reason in reasons)]
+    else:
+        lines = [summary]
+    return [line for text in lines for line in _with_lists_of_hold(text)]
+
+
+def _with_lists_of_hold(text: str) -> list[str]:
+    """Give each change that the reason of a hold lists a line of its own."""
+    first, *lists = re.split(f"; ({WOULD_CHANGE}|{TAKEN_BACK}) ", text)
+    lines = [first]
+    for title, changes in zip(lists[::2], lists[1::2], strict=True):
+        lines += [f"  {title}", *(f"    {change}" for change in re.split(r", (?=[-+~] |and \d)", changes))]
+    return lines

@@ -1,6 +1,6 @@
 """The reasons for which a reload is refused, or needs the operator's confirmation. Pure.
 
-Files are *on hold* while they still have a change that a rollback or a failed trial has undone. A *trial*
+After a rollback or a failed trial, files that mean anything but what runs are *on hold*. A *trial*
 is a reload that the daemon watches, and undoes if it does harm. A *loss* is a setting that is written but
 would be ignored.
 """
@@ -21,12 +21,17 @@ __all__ = [
     "Reason",
     "ReasonKind",
     "reasons_of",
+    "TAKEN_BACK",
+    "WOULD_CHANGE",
 ]
 
 # The commands recognize these texts, also from nodes of other releases. The first says what a trial has not
 # verified, and the second begins a warning of a reload.
 LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
 NOT_IN_EFFECT: Final = "a part of the configuration is not in effect"
+# These begin the two lists of changes in the reason of a hold.
+WOULD_CHANGE: Final = "the files would change:"
+TAKEN_BACK: Final = "what was taken back:"
 
 
 class ReasonKind(enum.Enum):
@@ -35,7 +40,7 @@ class ReasonKind(enum.Enum):
     NEEDS_RESTART = enum.auto()  # only a new process can run the configuration
     BLOCKER = enum.auto()  # something else must change first, such as another program on the host
 
-    HOLD = enum.auto()  # the files still have a change that was undone
+    HOLD = enum.auto()  # a change was undone, and the files do not mean what runs
     HOLD_UNTIL_TRIAL = enum.auto()  # likewise, but a trial may apply it
     UNPUBLISHED = enum.auto()  # the cluster's shared file has a text that is no version
     FAILED_TEST = enum.auto()  # the file has `reload_check_config`, and would fail `-t`

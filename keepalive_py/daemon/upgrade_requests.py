@@ -82,7 +82,7 @@ async def upgrade_blocker(reloader: Reloader, life_cycle: LifeCycle) -> str:
 async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: LoadedConfig) -> str:
     """Return why a reload would refuse the configuration files, or ""."""
     running = reloader.running.loaded
-    holds = [hold.reason for hold in await life_cycle.holds_on(files)]
+    holds = await life_cycle.reasons_of(await life_cycle.holds_on(files), files)
     validation = await asyncio.to_thread(validate_reload, reloader.options, running, files, holds)
     if reloader.history.is_saved and (holds or validation.damage):
         return ""  # the new program comes to the same verdict, and continues with the saved configuration

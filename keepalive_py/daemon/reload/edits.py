@@ -1,6 +1,6 @@
 """Finds the edit between two snapshots of a configuration: the files that operators have changed.
 
-What the edit means is a matter of `config.differences`.
+What the edit means is a matter of `outlines.meaning_of`.
 """
 
 from __future__ import annotations

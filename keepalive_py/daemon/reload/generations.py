@@ -90,6 +90,11 @@ class Generations:
             return None
         return self.directory.load(_numbered(TEXTS, number), lambda saved: _parse_texts(saved, generation))
 
+    def snapshots(self) -> list[ConfigSnapshot]:
+        """Return the texts of all generations, the newest first."""
+        snapshots = (self.texts(generation.number) for generation in self.all())
+        return [snapshot for snapshot in snapshots if snapshot is not None]
+
     def add(
         self,
         capture: ConfigSnapshot,

@@ -120,6 +120,7 @@ class LoadedConfig:
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
     why: str = ""  # why another configuration than the files runs
     lesser_evil: tuple[str, ...] = ()  # the damage with which a start runs the files (`Validation`)
+    overruled_hold: str = ""  # why a start runs the files in spite of a hold
 
     lacks_main_file: bool = False  # the main file is missing, or the template, or its values
     lacks_interface: bool = False  # an interface of VRRP is missing

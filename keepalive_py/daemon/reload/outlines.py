@@ -17,17 +17,18 @@ from typing import NamedTuple
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import SIDE_FILE, language
+from keepalive_py.config.differences import digest
 from keepalive_py.config.known_blocks import BlockFinder, KnownBlock, KnownBlocks
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.source import directory_of, join
-from keepalive_py.config.outline import Line, Outline
+from keepalive_py.config.outline import REGISTERED, Line, Outline
 from keepalive_py.config.preprocess.line_reader import LineReader, ReadOptions
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import node_of
 from keepalive_py.sources.capture import ConfigSnapshot, SnapshotSource
 from keepalive_py.sources.registered import is_pool_file
 
-__all__ = ["EditReader", "outline_of"]
+__all__ = ["EditReader", "meaning_of", "outline_of"]
 
 # Tells by its first line whether the body of a cached service may be passed over.
 MaySkip = Callable[[Line, KnownBlock], bool]
@@ -70,11 +71,39 @@ def outline_of(
     node = node_of(Options(config_id=config_id))
     reading = ReadOptions(config_id=node, environment=dict(os.environ), directory=os.getcwd())
     side = join(directory_of(capture.main), SIDE_FILE) if capture.extra is None else capture.extra
-    pool_texts = capture.inputs.pools.values() if capture.inputs else ()
-    registered = {f"{each['address']} {each['port']}" for text in pool_texts for each in json.loads(text)}
+    registered = {server for servers in _pools_of(capture).values() for server in servers}
     readers = (LineReader(path, source, reading) for path in (capture.main, side) if path)
     files = (_File(reader, known or KnownBlocks(), may_skip) for reader in readers)
     return Outline(files, language(REGISTRY).top, registered)
+
+
+def _pools_of(capture: ConfigSnapshot) -> dict[str, set[str]]:
+    """Return the address and port of each server that a template could take from etcd, by its pool."""
+    pools = capture.inputs.pools if capture.inputs else {}
+    return {
+        name: {f"{each['address']} {each['port']}" for each in json.loads(text)}
+        for name, text in pools.items()
+    }
+
+
+def meaning_of(outline: Outline, capture: ConfigSnapshot) -> str:
+    """Return a digest of the lines of `capture` in their order, without comments and layout.
+
+    Registered servers come and go, so only their pool counts, and the lines that a template gives them.
+    """
+    pools = _pools_of(capture)
+    written: list[str] = []
+    rendered: set[str] = set()
+    for line in outline:
+        if REGISTERED not in line.key:
+            written.append("\0".join((*line.key, line.text)))
+        elif line.key[-1] != REGISTERED:
+            rendered.add("\0".join((*line.key, line.text)))
+    for block in outline.top if pools else ():
+        servers = {line.text for line in block.children if line.key[-1] == REGISTERED}
+        if servers:
+            rendered.update(f"{block.key[0]}\0{name}" for name, pool in pools.items() if pool <= servers)
+    return digest([*written, *sorted(rendered)])
 
 
 class _Side(NamedTuple):

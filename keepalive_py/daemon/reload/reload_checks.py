@@ -8,12 +8,12 @@ differ only in their threshold:
 | fine | have no `Reason` against them | applies | applies |
 | doubtful | have a reason, but no damage | refuses | applies |
 | damaged | change what ran by a mistake (`config.damage`) | refuses | keeps the last generation |
-| held | still have a change that was undone (`holds`) | refuses | keeps the last generation |
+| held | differ from what runs, after an undo (`holds`) | refuses | keeps the last generation |
 
 A lenient reload is SIGHUP or the unit's reload under the name `keepalived`: a program that generates the file
 cannot answer a refusal. Unlike a start, it also refuses a blank file, and what the host cannot do for a
-file that fails `-t` or has our keywords. Both run damaged files if the last generation would fight other
-nodes (`config.fights`).
+file that fails `-t` or has our keywords. Both run damaged or held files if the last generation would fight
+other nodes (`config.fights`).
 
 Mistakes that the last accepted configuration has do not count. A `LoadedConfig` is the result of reading the
 files: the `config`, the parser's `diagnostics`, and the texts (`capture`).
@@ -34,7 +34,7 @@ from keepalive_py.config.damage import (
     is_about_access,
     lost_lists,
 )
-from keepalive_py.config.fights import would_fight
+from keepalive_py.config.fights import fights, would_fight
 from keepalive_py.config.known_blocks import KnownBlock
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Grade, Severity
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
@@ -54,7 +54,7 @@ from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Validation", "hold_remedy", "new_warnings", "start_blocker", "validate_reload"]
+__all__ = ["PendingReload", "Validation", "fights_of", "hold_remedy", "new_warnings", "start_blocker", "validate_reload"]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
@@ -62,7 +62,7 @@ CONFIRM_WITHOUT_LIST: Final = (
     "correct that and reload; `keepalive-ctl reload --confirm` would run the service without its access list"
 )
 END_HOLD: Final = {
-    ReasonKind.HOLD: "revert the harmful change in the files, and run `keepalive-ctl reload --trial`",
+    ReasonKind.HOLD: "restore the files that run, and reload",
     ReasonKind.HOLD_UNTIL_TRIAL: "correct what does harm, and run `keepalive-ctl reload --trial`",
 }
 MAX_IN_REFUSAL: Final = 10  # reasons in its one line; `Validation.reasons` has all
@@ -116,6 +116,7 @@ class Validation:
     reasons: tuple[Reason, ...] = ()
     damage: tuple[str, ...] = ()  # the mistakes for which a start does not run it
     lesser_evil: tuple[str, ...] = ()  # damage that a start runs, because the last generation would fight
+    overruled_hold: str = ""  # why a lenient reload applies it in spite of a hold
     is_final: bool = False  # no confirmation can overrule it
     is_undone: bool = False  # it was applied, and taken back because the kernel refused a step
     is_confirmed: bool = False  # an operator has accepted the reasons, but one of them is final
@@ -134,7 +135,7 @@ class Validation:
         return "doubtful" if self.refusal else "fine"
 
     def waived(self) -> Validation:
-        return Validation(reasons=self.reasons, lesser_evil=self.lesser_evil)
+        return Validation(reasons=self.reasons, lesser_evil=self.lesser_evil, overruled_hold=self.overruled_hold)
 
     def confirmed(self, shown: Collection[Reason] | None, words: Collection[str] = ()) -> Validation:
         """Return the result of a confirmation. It accepts the holds that it names by their `words`. Of the
@@ -242,9 +243,11 @@ def _remedy(reasons: Sequence[Reason], outages: Sequence[str], lacks_access_list
 
 def hold_remedy(reasons: Sequence[Reason]) -> str:
     """Return the ways out of the holds among these reasons, or "" if there is none."""
-    holds = sorted((reason for reason in reasons if reason.word), key=lambda reason: reason.kind.value)
-    confirm = f"`keepalive-ctl reload --confirm {','.join(hold.word for hold in holds)}`"
-    return f"{END_HOLD[holds[0].kind]}; {confirm} would bring back what was undone" if holds else ""
+    for hold in reasons:
+        if hold.word:
+            confirm = f"`keepalive-ctl reload --confirm {hold.word}`"
+            return f"{END_HOLD[hold.kind]}; or, if the files are right as they are, apply them with {confirm}"
+    return ""
 
 
 def _reload_only_reasons(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
@@ -293,6 +296,7 @@ class _Mistakes:
             self.lacks_access_list |= block.has_access_list
 
         self.losses = losses
+        self.harmful = harmful
         self.damage = tuple(dict.fromkeys(damage))
         self.lesser_evil: tuple[str, ...] = ()
         if damage and not (closed or self.lacks_access_list) and would_fight(edit, harmful, losses):
@@ -306,6 +310,23 @@ class _Mistakes:
             *reasons_of(ReasonKind.UNFIT, *_blanked_files(running.capture, new.capture)),
             *lacks,
         ]
+
+
+def fights_of(
+    options: Options, running: LoadedConfig, new: LoadedConfig, *, is_valid_only: bool = False
+) -> set[str]:
+    """Return the differences over which `running` would fight the nodes that run `new` (`config.fights`).
+
+    With `is_valid_only`, leave out what damaged files have only lost through their errors.
+    """
+    if running.config is None or new.config is None:
+        return set()
+    edit = _edit_of(options, running, new)
+    if is_valid_only:
+        mistakes = _Mistakes(options, running, new)
+        if mistakes.damage or mistakes.lesser_evil:
+            return set(fights(edit, mistakes.harmful, mistakes.losses))
+    return set(fights(edit, (), ()))
 
 
 def _edit_of(options: Options, running: LoadedConfig, new: LoadedConfig) -> FileEdit:

@@ -14,7 +14,7 @@ from keepalive_py.daemon.trial.server_rules import PATH_REMEDY
 from keepalive_py.daemon.trial.views import NodeView, ServiceView
 from keepalive_py.problem import Problem, Severity
 
-__all__ = ["is_expected", "tests_of", "unrepeated"]
+__all__ = ["is_expected", "is_gone", "tests_of", "unrepeated"]
 
 PROBE: Final = "probe_fails"  # `handshakes_fail`, if a probe has found it and no client
 Condition = Callable[[ServiceView], bool]
@@ -52,6 +52,12 @@ def is_expected(test: Effect, expected_problems: Iterable[Sequence[str]]) -> boo
     name, place = test
     failure = Problem("handshakes_fail" if name == PROBE else name, "", place)
     return failure.unless_expected(expected_problems).severity is Severity.NOTE
+
+
+def is_gone(test: Effect, services: Collection[str]) -> bool:
+    """Tell whether the files lack the service of a test, and that is not the very harm which it has found."""
+    name, place = test
+    return place not in services and name not in ("service_moved", "service_emptied")
 
 
 def unrepeated(tests: Collection[Effect], before: NodeView, after: NodeView | None = None) -> str:

@@ -38,7 +38,7 @@ from keepalive_py.daemon.trial.elections import Elections, FindOwners
 from keepalive_py.daemon.trial.evaluation import Evaluation, evaluate_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
-from keepalive_py.daemon.trial.repetition import is_expected, tests_of, unrepeated
+from keepalive_py.daemon.trial.repetition import is_expected, is_gone, tests_of, unrepeated
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.sources import ChangedSources, LookUp, OpenGateway
 from keepalive_py.daemon.trial.traffic import Traffic
@@ -150,8 +150,11 @@ class NodeTrial:
         """Note the tests that the edit can still fail, and return why one cannot be repeated, or ""."""
         unaffected = set(map(str, await asyncio.to_thread(find_unaffected, self._old_written, config)))
         expected = config.global_defs.expected_problems
+        remaining = set(map(str, (await asyncio.to_thread(ConfiguredServices, config)).blocks))
         self._required = [
-            each for each in tests if each[1] not in unaffected and not is_expected(each, expected)
+            each
+            for each in tests
+            if each[1] not in unaffected and not is_expected(each, expected) and not is_gone(each, remaining)
         ]
         return unrepeated(self._required, self._before)
 
