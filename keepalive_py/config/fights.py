@@ -1,4 +1,4 @@
-"""Tell whether the running configuration would fight the nodes that run some damaged files. Pure.
+"""Tell whether the running configuration would fight the nodes that run damaged or held files. Pure.
 
 It would if the files validly remove a virtual address, or change what the routers of a VRRP instance must
 agree on. A valid new line always counts. An absent line counts only if no new error is in its place.
@@ -12,16 +12,26 @@ from itertools import chain
 from typing import Any, Final
 
 from keepalive_py.config.blocks.virtual_server_group import GroupMember
+from keepalive_py.config.blocks.vrrp.authentication import Authentication
 from keepalive_py.config.damage import FileEdit, is_guarded
+from keepalive_py.config.differences import digest
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade
 from keepalive_py.config.model import Config
 from keepalive_py.config.outline import Form, Key, Line, Outline
 from keepalive_py.config.vrrp_consistency import version_of
 from keepalive_py.net import Address
 
-__all__ = ["would_fight"]
+__all__ = ["fights", "would_fight"]
 
-AGREED: Final = {"virtual_router_id", "version", "auth_type", "auth_pass", "key", "unicast_peer"}
+AGREED: Final = {
+    "virtual_router_id",
+    "version",
+    "auth_type",
+    "auth_pass",
+    "key",
+    "unicast_peer",
+    "advert_int",
+}
 
 
 def would_fight(edit: FileEdit, damage: Collection[Diagnostic], losses: Collection[Diagnostic]) -> bool:
@@ -31,12 +41,19 @@ def would_fight(edit: FileEdit, damage: Collection[Diagnostic], losses: Collecti
     """
     if edit.loses_list or any(is_guarded(edit, loss) for loss in damage):
         return False
+    return any(fights(edit, damage, losses))
+
+
+def fights(edit: FileEdit, damage: Collection[Diagnostic], losses: Collection[Diagnostic]) -> Iterator[str]:
+    """Yield a digest of each difference that the nodes would fight over. Other files with the very same
+    difference give the same digest."""
     errors = _Errors(edit, [loss for loss in losses if loss.exit_class or loss in damage])
     (old_routed, old_served), (routed, served) = _addresses(edit.old), _addresses(edit.new)
     lost = _attracted(edit.running) - served.keys()
     removed = {address: lines for address, lines in old_served.items() if address in lost} | old_routed
-    if any(all(map(errors.is_removed, lines)) for address, lines in removed.items() if address not in routed):
-        return True
+    for address, lines in removed.items():
+        if address not in routed and all(map(errors.is_removed, lines)):
+            yield digest([str(address), "alone" if errors.has_block(lines[0]) else "with its block"])
     rivals = {rival for loss in damage for rival in loss.rivals}
     for title, block in edit.old.blocks(()).items():
         if block.name == "vrrp_instance":
@@ -44,13 +61,10 @@ def would_fight(edit: FileEdit, damage: Collection[Diagnostic], losses: Collecti
             titles = {title, *(line.key[0] for lines in taken for line in lines)}
             misspelt = (each for each in edit.new if each.keyword is None and each.words[1:] == (block.text,))
             heirs = [*(heir for each in titles for heir in edit.new.by_key.get((each,), ())), *misspelt]
-            changed = [_has_changed(edit, block, heir, errors, heir.key[0] in rivals) for heir in heirs]
-            own = [
-                is_changed for heir, is_changed in zip(heirs, changed, strict=True) if heir.key == block.key
-            ]
-            if any(changed) and not (len(own) > 1 and not all(own)):  # a copy with its name is the mistake
-                return True
-    return False
+            changed = [_disagreements(edit, block, heir, errors, heir.key[0] in rivals) for heir in heirs]
+            own = [each for heir, each in zip(heirs, changed, strict=True) if heir.key == block.key]
+            if not (len(own) > 1 and not all(own)):  # a copy with its name is the mistake
+                yield from chain(*changed)
 
 
 def _routed_lines(instance: Line) -> Iterator[Line]:
@@ -91,29 +105,43 @@ def _attracted(config: Config) -> set[Address]:
     return found
 
 
-def _has_changed(edit: FileEdit, old: Line, new: Line, errors: _Errors, has_taken_number: bool) -> bool:
-    before = _agreement(edit.running, old.text)
-    if before is None or before == _agreement(edit.files, new.text):
-        return False
+def _disagreements(
+    edit: FileEdit, old: Line, new: Line, errors: _Errors, has_taken_number: bool
+) -> list[str]:
+    before, after = _agreement(edit.running, old.text), _agreement(edit.files, new.text)
+    if not before or before == after:
+        return []
     was, now = _agreed_lines(edit.old, old), _agreed_lines(edit.new, new)
-    names = AGREED - {"virtual_router_id"} if has_taken_number else AGREED
-    changes = (
-        fact for fact in was.keys() ^ now.keys() if fact[0] and (fact[0][-1] in names or fact[0][0] in names)
-    )
-    return any(
-        errors.is_sound(now[fact], new)
-        if fact in now
-        else was[fact].name != "virtual_router_id" and errors.is_removed(was[fact])  # it cannot be removed
-        for fact in changes
-    )
+    names: set[str] = set()
+    for fact in was.keys() ^ now.keys():
+        if fact in now:
+            is_valid = errors.is_sound(now[fact], new)
+        else:
+            is_valid = was[fact].name != "virtual_router_id" and errors.is_removed(was[fact])  # it must stay
+        if is_valid:
+            names.update(fact[0][:1], fact[0][-1:])
+    names &= AGREED - {"virtual_router_id"} if has_taken_number else AGREED
+    changed = (name for name in names if before[name] != after.get(name))
+    return [digest([old.text, name, repr(after.get(name))]) for name in changed]
 
 
-def _agreement(config: Config, name: str) -> object:
+def _agreement(config: Config, name: str) -> dict[str, object]:
+    """Return the value in effect for each keyword of AGREED."""
     if (instance := config.vrrp_instances.get(name)) is None:
-        return None
-    secrets = instance.authentication, instance.hmac and instance.hmac.keys
-    peers = {peer.address for peer in instance.unicast_peers}
-    return instance.virtual_router_id, version_of(instance, config.global_defs), secrets, peers
+        return {}
+    version = version_of(instance, config.global_defs)
+    authentication = instance.authentication or Authentication()
+    keys = instance.hmac.keys if instance.hmac else ()
+    return {
+        "virtual_router_id": instance.virtual_router_id,
+        "version": version,
+        "auth_type": authentication.type,
+        "auth_pass": authentication.password and authentication.password.text,
+        "key": [(key.id, key.file, key.secret and key.secret.text) for key in keys],
+        "unicast_peer": sorted({str(peer.address) for peer in instance.unicast_peers}),
+        # Version 2 drops an advert with another interval (RFC 3768 section 7.1). Version 3 adopts it.
+        "advert_int": int(instance.advert_interval) if version == 2 else None,
+    }
 
 
 def _agreed_lines(outline: Outline, instance: Line) -> dict[tuple[Key, str], Line]:
@@ -152,6 +180,10 @@ class _Errors:
         is_valid = (line.is_valid and line not in self._lines) or (is_misplaced and line.name in AGREED)
         is_last = self._last[line.span.file] is line
         return is_valid and not (is_last and line.parent is not None and not line.parent.is_closed)
+
+    def has_block(self, old: Line) -> bool:
+        """Tell whether the instance, service or group of an old line is still there."""
+        return old.key[:1] in self._present
 
     def is_removed(self, old: Line) -> bool:
         """Tell whether an absent line counts: the innermost block around its place has no error."""

@@ -54,7 +54,15 @@ from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Validation", "fights_of", "hold_remedy", "new_warnings", "start_blocker", "validate_reload"]
+__all__ = [
+    "PendingReload",
+    "Validation",
+    "fights_of",
+    "hold_remedy",
+    "new_warnings",
+    "start_blocker",
+    "validate_reload",
+]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
@@ -135,7 +143,9 @@ class Validation:
         return "doubtful" if self.refusal else "fine"
 
     def waived(self) -> Validation:
-        return Validation(reasons=self.reasons, lesser_evil=self.lesser_evil, overruled_hold=self.overruled_hold)
+        return Validation(
+            reasons=self.reasons, lesser_evil=self.lesser_evil, overruled_hold=self.overruled_hold
+        )
 
     def confirmed(self, shown: Collection[Reason] | None, words: Collection[str] = ()) -> Validation:
         """Return the result of a confirmation. It accepts the holds that it names by their `words`. Of the

@@ -57,7 +57,7 @@ def is_expected(test: Effect, expected_problems: Iterable[Sequence[str]]) -> boo
 def is_gone(test: Effect, services: Collection[str]) -> bool:
     """Tell whether the files lack the service of a test, and that is not the very harm which it has found."""
     name, place = test
-    return place not in services and name not in ("service_moved", "service_emptied")
+    return place not in services and name != "service_moved"
 
 
 def unrepeated(tests: Collection[Effect], before: NodeView, after: NodeView | None = None) -> str:

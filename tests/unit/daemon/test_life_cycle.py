@@ -12,6 +12,7 @@ import pytest
 from until import until
 
 from keepalive_py.cli.commands.daemon.reload import report_result
+from keepalive_py.client.refusal_lines import refusal_lines
 from keepalive_py.config.reasons import LOADED_BY_WATCH, NOT_IN_EFFECT, Reason, ReasonKind
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.reloads import ReloadRequest, SharedFile, TrialResult, VersionOrigin
@@ -290,26 +291,75 @@ async def test_no_other_edit_brings_back_what_was_undone(rolled_back, edit):
     (node.directory / "team-blog.conf").write_text(
         edit + service("blog", "02").replace("lb_algo", "lvs_sched")
     )
-    assert "real_server 10.0.0.1 80: weight 1 -> 2" in await node.signal()
+    assert (await node.signal()).count("real_server 10.0.0.1 80: weight 1 -> 2") == 2
     assert (await node.requests.preview())["verdict"] == "held"
     assert (await node.try_files(TrialResult()))["refused"]
     assert (await node.reload(), node.running(), node.at_start()) == ("rolled_back", [1, 1], [1, 1])
 
 
-@pytest.mark.slow
-async def test_a_rollback_ends_with_a_change_of_its_files(rolled_back):
+async def test_a_rollback_ends_when_the_files_mean_what_runs(rolled_back):
+    node = rolled_back
+    node.edit("blog", 3)
+    assert (node.at_start(), await node.reload()) == ([1, 1], "rolled_back")
+    node.edit("blog", "01", "# restored\n")
+    assert await node.signal() == ""
+    node.edit("blog", 2)
+    assert (node.at_start(), await node.signal()) == ([2, 1], "")
+
+
+async def test_a_rollback_to_what_the_files_mean_holds_nothing(rolled_back):
+    node = rolled_back
+    await node.confirm()
+    node.edit("blog", 1, "# restored\n")
+    await node.requests.rollback(1)
+    node.edit("shop", 2)
+    assert (node.at_start(), await node.signal()) == ([1, 2], "")
+
+
+async def test_a_rollback_to_the_running_generation_holds_the_files(node):
+    node.edit("blog", 2)
+    await node.requests.rollback(1)
+    assert (node.at_start(), await node.reload()) == ([1, 1], "rolled_back")
+
+
+async def test_a_refusal_shows_what_would_change_beside_what_was_taken_back(rolled_back):
     rolled_back.edit("blog", 3)
-    assert (rolled_back.at_start(), await rolled_back.signal()) == ([3, 1], "")
-    rolled_back.edit("blog", 2)
-    assert (rolled_back.at_start(), await rolled_back.signal()) == ([2, 1], "")
+    lines = [line.strip() for line in refusal_lines(await rolled_back.requests.apply(confirm=False))]
+    weight = "~ virtual_server 192.0.2.10 81 TCP: real_server 10.0.0.1 80: weight 1 ->"
+    assert lines[2:6] == ["the files would change:", f"{weight} 3", "what was taken back:", f"{weight} 2"]
 
 
 @pytest.mark.slow
-async def test_a_failed_correction_does_not_end_a_rollback(rolled_back):
-    rolled_back.edit("blog", 3)
-    await rolled_back.try_files(FAILURE)
-    rolled_back.edit("blog", 2)
-    assert "held by a rollback" in await rolled_back.signal()
+async def test_a_failed_correction_does_not_end_a_rollback_and_one_new_word_ends_both(rolled_back):
+    node, first_word = rolled_back, rolled_back.words()
+    node.edit("blog", 3)
+    await node.try_files(FAILURE, hold=first_word)
+    assert (await node.try_files(TrialResult(), hold=first_word))["refused"]
+    (word,) = set(node.words().split(","))
+    assert not (await node.requests.apply(confirm=True, hold=word))["refused"]
+
+
+async def test_a_hold_is_a_problem_with_the_command_that_ends_it_also_after_a_refusal(rolled_back):
+    for _ in range(2):
+        (problem,) = (each for each in rolled_back.runtime.components.problems() if "hold" in each.kind)
+        assert f"`keepalive-ctl reload --confirm {rolled_back.words()}`" in problem.remedy
+        await rolled_back.signal()
+
+
+async def test_the_hold_of_a_refusal_by_the_kernel_covers_only_what_was_refused(node):
+    reloader = node.runtime.reloader
+    reloader.options, apply = replace(reloader.options, rollback=True), reloader.apply
+
+    async def refuse(loaded):
+        return await apply(loaded) or "add 10.0.0.1:80: EPERM"
+
+    with mock.patch.object(reloader, "apply", refuse):
+        for weight in (2, 3):
+            node.edit("blog", weight)
+            assert await node.reload() == "refused_by_host"
+    for weight, runs in ((2, 1), (3, 1), (4, 4)):
+        node.edit("blog", weight, "# a comment\n")
+        assert node.at_start() == [runs, 1]
 
 
 @pytest.mark.slow
@@ -324,20 +374,20 @@ async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
     assert (await go_back(rolled_back.requests, path), rolled_back.at_start()) == ("", [1, 3])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("comment", "by_number", "end"), [("", True, [2, 1]), ("", False, [1, 1]), ("# an edit\n", True, [1, 1])]
-)
-async def test_a_rollout_brings_back_only_the_very_version_that_it_names(
-    rolled_back, comment, by_number, end
-):
-    rolled_back.edit("blog", 2, comment)
-    path = rolled_back.directory / "team-blog.conf"
+@pytest.mark.parametrize("is_restored", [True, False])
+async def test_a_version_does_not_bring_back_another_file_that_was_rolled_back_with_it(node, is_restored):
+    node.runtime.history.generations.kept = 10
+    node.edit("blog", 2)
+    node.edit("shop", 2)
+    await node.reload()
+    await node.requests.rollback(1)
+    node.edit("shop", 1 if is_restored else 2)
+    path = node.directory / "team-blog.conf"
     texts, install = SharedTexts({str(path): path.read_bytes()}), mock.AsyncMock(return_value=True)
-    shared = SharedFile(texts, install, VersionOrigin.NEW, is_older_version=by_number)
-    rolled_back.verdicts.put_nowait(TrialResult())
-    await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
-    assert rolled_back.running() == end
+    node.verdicts.put_nowait(TrialResult())
+    request = ReloadRequest(shared=SharedFile(texts, install, VersionOrigin.NEW), trial_seconds=1)
+    await node.requests.submit(request).result()
+    assert node.running() == ([2, 1] if is_restored else [1, 1])
 
 
 @pytest.mark.slow
@@ -581,15 +631,13 @@ async def test_a_failed_edit_of_two_files_stays_held_if_one_is_only_reverted(nod
     assert await node.reload() == "failed"
 
 
-@pytest.mark.slow
-async def test_a_failed_edit_is_held_until_each_of_its_files_has_changed(node):
+async def test_a_corrected_edit_needs_a_trial(node):
     node.edit("blog", 2)
-    node.edit("shop", 2)
     await node.try_files(FAILURE)
-    node.edit("shop", 3)
-    assert (await node.reload(), node.holds()) == ("failed", [("undone", ["team-blog.conf"])])
     node.edit("blog", 3)
-    assert await node.reload() == "accepted"
+    assert (await node.reload(), node.at_start()) == ("failed", [1, 1])
+    assert (await node.try_files(TrialResult()))["state"] == "accepted"
+    assert (node.holds(), node.at_start()) == ([], [3, 1])
 
 
 @pytest.mark.slow
@@ -643,42 +691,15 @@ async def test_a_rollout_goes_on_to_a_node_that_can_try_what_the_watch_has_appli
     assert result == TrialResult(unverified=(LOADED_BY_WATCH,))
 
 
-@pytest.mark.parametrize(
-    ("blog", "shop", "is_applied"),
-    [
-        ((2, "lc"), 2, False),
-        ((2, "lc"), 1, True),  # one is reverted
-        ((1, "lc"), 2, True),
-        ((2, "lc"), 3, False),  # a third value says nothing about the others
-        ((3, "lc"), 2, False),
-        ((3, "lc"), 3, False),
-    ],
-)
-async def test_a_trial_applies_the_rest_of_a_rollback_after_a_correction(node, blog, shop, is_applied):
-    def edit_blog(weight, scheduler):
-        (node.directory / "team-blog.conf").write_text(service("blog", weight).replace("wrr", scheduler))
-
+async def test_another_teams_revert_frees_no_part_of_a_rollback(node):
     node.runtime.history.generations.kept = 10
-    edit_blog(2, "lc")
-    node.edit("shop", 2)
+    blog = node.directory / "team-blog.conf"
+    blog.write_text(service("blog", 1).replace("wrr", "lc") + service("shop", 7).replace(" 82 ", " 83 "))
     await node.reload()
     await node.requests.rollback(1)
-    edit_blog(*blog)
-    node.edit("shop", shop)
-    assert (await node.reload(), node.at_start()) == ("rolled_back", [1, 1])
+    blog.write_text(blog.read_text().replace("lb_algo lc", "lb_algo wrr"))
     await node.try_files(TrialResult())
-    assert node.running() == node.at_start() == ([blog[0], shop] if is_applied else [1, 1])
-    assert bool(node.holds()) != is_applied
-
-
-async def test_an_undone_block_does_not_return_with_an_edit_inside_it(node):
-    new = node.directory / "team-new.conf"
-    new.write_text(service("shop", 7).replace(" 82 ", " 83 "))
-    await node.try_files(FAILURE)
-    new.write_text(new.read_text().replace("weight 7", "weight 8"))
-    assert "+ virtual_server 192.0.2.10 83 TCP" in await node.signal()
-    new.write_text(new.read_text().replace(" 83 ", " 84 "))
-    assert await node.signal() == ""
+    assert (await node.reload(), node.running(), node.at_start()) == ("rolled_back", [1, 1], [1, 1])
 
 
 async def test_only_a_confirmation_that_names_a_hold_ends_it(rolled_back):
@@ -703,7 +724,7 @@ async def test_the_word_of_a_hold_accepts_no_other_reason(rolled_back):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way_out", ["accept", "word", "revert"])
+@pytest.mark.parametrize("way_out", ["accept", "word", "revert", "delete"])
 async def test_a_trial_that_cannot_repeat_the_failed_test_applies_nothing(node, way_out):
     denied = (("clients_denied", "TCP 192.0.2.10:81"),)
     node.edit("blog", 2)
@@ -716,9 +737,11 @@ async def test_a_trial_that_cannot_repeat_the_failed_test_applies_nothing(node, 
         assert (status["state"], node.running(), node.at_start()) == ("failed", [1, 1], [1, 1])
     assert len(node.accepted) == 1
 
-    node.edit("shop", 1 if way_out == "revert" else 3)
+    node.edit("blog", 1 if way_out == "revert" else 2)
+    if way_out == "delete":
+        (node.directory / "team-blog.conf").unlink()
     await node.try_files(TrialResult(), accept=way_out == "accept", hold=node.words() * (way_out == "word"))
-    assert node.running()[0] == 2
+    assert node.running()[-1] == 3
 
 
 @pytest.mark.slow
@@ -744,25 +767,28 @@ async def test_damage_that_runs_for_the_sake_of_other_nodes_is_critical_until_it
         assert (node.running(), critical()) == ([2, 2], expected)
 
 
-async def test_a_hold_of_an_earlier_release_gets_its_differences(rolled_back):
+async def test_a_hold_of_an_earlier_release_names_what_runs(rolled_back):
     file = rolled_back.directory / "state/config/held.json"
-    saved = json.loads(file.read_text())
-    del saved["edits"][0]["differences"]
-    file.write_text(json.dumps(saved))
-    rolled_back.edit("blog", 2, "# a comment\n")
-    assert rolled_back.at_start() == [1, 1]
+    (hold,) = json.loads(file.read_text())["edits"]
+    stored = {name: hold[name] for name in ("state", "edit", "before", "why", "effects")}
+    file.write_text(json.dumps({"format_version": 1, "edits": [stored]}))
     rolled_back.edit("blog", 3)
-    assert rolled_back.at_start() == [3, 1]
+    assert rolled_back.at_start() == [1, 1]
+    await rolled_back.runtime.life_cycle.recall()
+    assert (await rolled_back.signal()).endswith("real_server 10.0.0.1 80: weight 1 -> 2")
+    rolled_back.edit("blog", 1, "# a comment\n")
+    assert load_at_start(rolled_back.runtime.options, read_only=True).instead_of is None
 
 
 async def test_a_hold_shows_no_password(node):
-    instance = "vrrp_instance a {\ninterface lo\nvirtual_router_id 1\nauthentication {\nauth_pass %s\n}\n}\n"
+    instance = "vrrp_instance a {\ninterface lo\nvirtual_router_id 1\n"
+    instance += "authentication {\nauth_type PASS\nauth_pass %s\n}\n}\n"
     node.edit("blog", 1, instance % "Xyzzy1")
     await node.confirm()
     node.edit("blog", 1, instance % "Xyzzy2")
     await node.try_files(FAILURE)
     refusal = await node.signal()
-    assert ("auth_pass" in refusal, "Xyzzy" in refusal) == (True, False)
+    assert ("authentication" in refusal, "Xyzzy" in refusal) == (True, False)
 
 
 @pytest.mark.slow

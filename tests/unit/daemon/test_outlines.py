@@ -11,7 +11,7 @@ import pytest
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.holds import Holds, State
+from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.outlines import EditReader, outline_of
 from keepalive_py.daemon.reload.reload_checks import validate_reload
@@ -141,7 +141,7 @@ def test_the_verdict_on_a_mistake_is_that_of_the_whole_files():
 
 @pytest.mark.release  # too long for CI
 @pytest.mark.slow
-def test_a_hold_has_the_differences_of_the_whole_files():
+def test_files_mean_the_same_whether_or_not_unchanged_services_are_read():
     running, outcomes = loaded(texts_of(SITE)), set()
     for seed in range(SEEDS):
         chance = random.Random(seed)
@@ -151,12 +151,9 @@ def test_a_hold_has_the_differences_of_the_whole_files():
         for known in (None, chance.choice((running, undone, later)).known):
             holds = Holds(StateDirectory("/state", read_only=True))
             holds.known = lambda known=known: known
-            hold = holds.create(State.ROLLED_BACK, undone.capture, running.capture, "a test")
-            holds.all = [hold if known else replace(hold, made_of=None)]
-            pairs = ((undone, running), (later, running), (later, later), (running, running))
-            left = [holds.on(files.capture, other.capture) for files, other in pairs]
-            results.append([[(each.differences, each.is_corrected) for each in found] for found in left])
+            holds.kept = undone.capture
+            results.append([holds.is_kept(files.capture) for files in (running, later)])
 
         assert results[0] == results[1], seed
-        outcomes.add(bool(results[0][1]))
+        outcomes.update(results[0])
     assert outcomes == {False, True}

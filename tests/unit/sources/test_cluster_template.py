@@ -127,11 +127,11 @@ async def test_a_rollback_outlasts_an_upgrade_of_the_bundled_template(tmp_path):
 
     upgraded = load_at_start(new)
     assert (upgraded.generation, upgraded.settings.router_id) == (1, "good")
-    history.recall(upgraded.instead_of.capture)
+    history.recall(upgraded.instead_of, lambda texts: load(new, texts))
     assert (state_directory(old).names("config"), load_at_start(new).generation) == (
         ["1.files.json", "1.json", "held.json"],
         1,
     )
     values.write_text(VALUES)
-    side.write_text("# edited\n")
+    side.unlink()  # which the generation has not read
     assert load_at_start(new).generation == 0
