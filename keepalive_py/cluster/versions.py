@@ -38,6 +38,8 @@ VALUE: Final = Format(DESCRIPTION, 1)
 def parse_version(_name: str, value: Json) -> Version:
     """Parse a description. `Keys` also passes the name of the etcd key, which is not needed."""
     version = parse_record(Version, value)
+    if version.previous and not version.good:  # early releases have stored only `previous`
+        version = replace(version, good=version.previous)
     return replace(version, failure=without_stored_arguments(version.failure)) if version.failure else version
 
 

@@ -108,12 +108,11 @@ def json_type(value: object) -> str:
     return names.get(type(value), "number")
 
 
-def checked_body(fields: Sequence[Field], body: object, ignored: Sequence[str] = ()) -> dict[str, Any]:
+def checked_body(fields: Sequence[Field], body: object) -> dict[str, Any]:
     """Return the values of a JSON body, with the defaults of absent fields. Raises ApiError."""
     if not isinstance(body, dict):
         raise bad_request("bad-body", f"the body must be a JSON object, not {json_type(body)}")
     known = {field.name: field for field in fields}
-    body = {name: value for name, value in body.items() if name not in ignored}
     check_known("field", body, known)
     return with_defaults(fields, {name: known[name].checked(value) for name, value in body.items()})
 

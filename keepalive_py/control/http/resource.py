@@ -79,7 +79,6 @@ class Resource:
     - `answer` describes the response, `type` is its media type, and `shape` the type of its JSON (see
       `shapes`).
     - `query` and `body` declare the fields of the request. If `body` is None, the request has no body.
-    - `ignored` names the fields of a body that the last release's clients send, and that have no effect.
     - `errors` are the HTTP statuses that the handler can raise, for the OpenAPI document.
     - `instant`: the handler computes for at most two milliseconds, for any number of servers.
     - `fresh`: an operator gets no response that was computed before the request.
@@ -100,7 +99,6 @@ class Resource:
     shape: object = Mapping[str, Any]
     query: tuple[Field, ...] = ()
     body: tuple[Field, ...] | None = None
-    ignored: tuple[str, ...] = ()
     type: str = JSON_TYPE
     errors: tuple[int, ...] = ()
     instant: bool = False

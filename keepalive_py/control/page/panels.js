@@ -299,7 +299,7 @@ function* clusterTroubles() {
 
 /** Tell whether a failed version is over: all nodes run the good one, and none is left with a refused edit. */
 function hasRecovered({ newest_version: newest, nodes }) {
-  const good = newest.is_complete ? newest.number : newest.good || newest.previous;
+  const good = newest.is_complete ? newest.number : newest.good;
   const sharing = Object.values(nodes).filter((node) => Number.isInteger(node.version_running));
   return (
     sharing.length > 0 &&

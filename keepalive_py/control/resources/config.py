@@ -168,7 +168,6 @@ CONFIG: Final = (
         role=Role.OPERATOR,
         scope=Scope.NODE,
         body=(CONFIRM, HOLD, TRIAL, ACCEPT, UNATTENDED),
-        ignored=("keep_rollback", "keep_holds"),  # the command and the library of 0.11.0 send them
         handler=apply,
         errors=(409,),
     ),

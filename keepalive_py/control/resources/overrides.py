@@ -160,7 +160,6 @@ OVERRIDES: Final = (
             ACTION, SERVERS, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF,
             WAIT_SECONDS,
         ),
-        ignored=("successor_seconds",),  # the command and the library of 0.11.0 send it
         handler=create,
         errors=(404, 409, 503, 504),
     ),

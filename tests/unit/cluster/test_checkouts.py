@@ -20,9 +20,6 @@ from operating import ctl, membership, until, view
 
 from keepalive_py.cli.commands.daemon import checkout as reading
 from keepalive_py.cli.commands.daemon import cluster_config
-from keepalive_py.cluster.publisher import TAKES_CHECKOUTS
-from keepalive_py.cluster.rollout import Rollout
-from keepalive_py.control.http import fields
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.resource import Call
@@ -182,18 +179,6 @@ async def test_a_directory_without_git_can_be_published_again_and_again(form, re
         write_teams(repository.path, shop=team_text("shop", weight))
         await put(nodes[0], repository)
     assert await weights(nodes, "shop") == [3, 3]
-
-
-async def test_a_node_of_the_last_release_refuses_a_checkout_but_not_the_files(form, repository):
-    describe = Rollout.describe
-
-    async def as_released(rollout):
-        return {**await describe(rollout), TAKES_CHECKOUTS: rollout._node != "lb2"}
-
-    with mock.patch.object(Rollout, "describe", as_released):
-        first, _ = await form()
-        await put(first)
-        assert "the release of lb2" in await refused(first, repository)
 
 
 @pytest.mark.parametrize("handler", [resources.publish, resources.preview_checkout])
@@ -416,19 +401,6 @@ async def test_an_undo_asks_if_it_may_not_be_what_its_caller_means(cluster, repo
         monkeypatch.setattr(cluster_config, "agrees", lambda _, answer=is_agreed: answer)
         assert "- virtual_server 192.0.2.12" in await config(first, "undo", status=int(not is_agreed))
         assert await weights(cluster, "wiki") == left
-
-
-async def test_a_script_with_yes_can_undo_on_a_daemon_that_never_asks(cluster, repository, monkeypatch):
-    repository.commit(wiki=team_text("wiki"))
-    await put(cluster[0], repository)
-    check_known = fields.check_known
-
-    def as_in_the_last_release(kind, names, known):
-        check_known(kind, names, {name: field for name, field in known.items() if name != "confirm"})
-
-    monkeypatch.setattr(fields, "check_known", as_in_the_last_release)
-    await config(cluster[0], "undo", "--yes")
-    assert await weights(cluster, "wiki") == []
 
 
 async def test_consent_to_an_undo_covers_only_the_version_that_was_shown(cluster, repository):
