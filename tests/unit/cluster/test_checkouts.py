@@ -1,4 +1,4 @@
-"""`cluster config put DIRECTORY`, what no `put` may overwrite, and what an undo keeps from returning."""
+"""`cluster config put DIRECTORY`, what no `put` may overwrite, and how what was taken back stays back."""
 
 import asyncio
 import json
@@ -34,6 +34,8 @@ pytestmark = pytest.mark.slow
 PATTERNS = ["keepalived.conf", "teams/*.conf"]
 WRONG_SERVER = team_text("blog", servers=(1, 2, 3))
 HARMFUL = team_text("blog", check_port=BROKEN_PORT)
+OWN_TEXT = "lb2 runs a text of its own"
+PAUSED = "the cluster is paused"
 
 
 @pytest.fixture
@@ -76,7 +78,12 @@ async def refused(node, *words):
 
 
 def word_in(output):
-    return re.search(r"`--confirm (\S+)`", output)[1]
+    return re.search(r"--confirm (\S+)`", output)[1]
+
+
+async def confirm(node, *words, status=0):
+    """Publish files that need the word."""
+    return await put(node, *words, "--confirm", word_in(await refused(node, *words)), status=status)
 
 
 def edit(node, **texts):
@@ -308,53 +315,52 @@ async def test_two_pipelines_at_once_end_with_the_newer_commit(cluster, reposito
 # ---------------------------------------------------------------- changes on nodes
 
 
-@pytest.mark.parametrize("way", ["copied", "retyped", "changed further"])
-async def test_a_checkout_needs_what_a_node_has_published(cluster, repository, way):
+@pytest.mark.parametrize("is_copied", [True, False], ids=["copied", "changed further"])
+async def test_a_checkout_needs_each_file_that_a_node_has_published(cluster, repository, is_copied):
     first, second = cluster
     fix = team_text("blog", servers=(1,))
     edit(second, blog=fix)
     await put(second)
     repository.commit(shop=team_text("shop", 5))
     output = await refused(first, repository)
-    assert re.search(r"in version 2 \(on lb2.*\n +- .*real_server 10.0.0.2", output)
-    repository.commit(blog=f"# fixed\n{fix.replace('    ', ' ')}" if way == "retyped" else fix)
-    if way == "changed further":
+    assert "lacks teams/blog.conf as in version 2" in output
+    assert "+ virtual_server 192.0.2.11 80 TCP: real_server 10.0.0.2" in output
+    repository.commit(blog=fix)
+    if is_copied:
+        await put(first, repository)
+    else:
         repository.commit(blog=team_text("blog"))
-    await put(first, repository)
+        await confirm(first, repository)
     assert await weights(cluster, "shop") == [5, 5]
 
 
-async def test_a_line_of_another_node_counts_as_a_change_too(cluster, repository):
-    edit(cluster[1], blog=team_text("blog").replace("    lb_algo", "@lb9 persistence_timeout 9\n    lb_algo"))
-    await put(cluster[1])
-    repository.commit(shop=team_text("shop", 5))
-    assert "lines of teams/blog.conf" in await refused(cluster[0], repository)
-
-
 @pytest.mark.parametrize("words", [("undo",), ("put", "--version", "1")], ids=" ".join)
-async def test_going_back_is_never_refused_and_is_no_change_of_a_node(cluster, repository, words):
+async def test_going_back_spares_a_node_with_its_own_text_and_says_how_to_reach_it(cluster, words):
     first, second = cluster
     edit(first, blog=team_text("blog", 3))
     await put(first)
     await run_edit(cluster, second, shop=team_text("shop", 4))
-    await config(first, *words)
-    repository.commit(shop=team_text("shop", 5))
-    await put(first, repository)
+    output = await config(first, *words, status=1)
+    assert (await weights([first], "blog"), await weights([second], "shop")) == ([1, 1], [4, 4])
+    assert "is based on version 2" in await refused(second)  # its files lack what it has left out
+
+    await put(first, "--version", 3, "--confirm", word_in(output))
+    assert await weights(cluster, "blog") == await weights(cluster, "shop") == [1, 1]
 
 
 @pytest.mark.parametrize("publisher", [0, 1])
-async def test_no_put_replaces_an_edit_that_runs(cluster, repository, publisher):
+async def test_only_the_same_text_replaces_an_edit_that_runs_without_a_word(cluster, repository, publisher):
     first, second = cluster
-    await run_edit(cluster, second, blog=team_text("blog", servers=(1,)))
-    assert "version_edit" not in (await ctl(first, "cluster", "status", "--json")).stdout
-    assert "lb2 runs an edit" in await refused(cluster[publisher], repository)  # also as a repetition
+    fix = team_text("blog", servers=(1,))
+    await run_edit(cluster, second, blog=fix)
+    assert OWN_TEXT in await refused(cluster[publisher], repository)  # also as a repetition
     edit(first, shop=team_text("shop", 5))
-    assert re.search(r"lb2 runs an edit.*\n +- .*real_server 10.0.0.2", await refused(first))
+    assert OWN_TEXT in await refused(first, "--force")
     edit(first, shop=team_text("shop"))
 
-    repository.commit(blog=team_text("blog", 7, servers=(1,)))
+    repository.commit(blog=fix)
     await put(cluster[publisher], repository)
-    assert await weights(cluster, "blog") == [7]
+    assert await weights(cluster, "blog") == [1]
     assert list(membership(second).problems()) == []
 
 
@@ -418,97 +424,104 @@ async def test_anybody_stops_a_rollout_and_its_commit_stays_out(cluster, reposit
         await cluster[0].advance(1)
         monkeypatch.setenv("SUDO_USER", "ann")
         assert "- virtual_server 192.0.2.11 80 TCP: real_server 10.0.0.3" in await config(cluster[1], "undo")
-    assert "for ann has undone" in await refused(cluster[0], repository)
+    assert "for ann has taken back version 2" in await refused(cluster[0], repository)
 
 
-async def test_an_undone_commit_blocks_later_ones_until_it_is_reverted(cluster, repository):
+@pytest.mark.parametrize("words", [("undo",), ("put", "--version", "1")], ids=" ".join)
+async def test_going_back_pauses_the_cluster_until_a_plain_revert(cluster, repository, words):
     first, second = cluster
-    stale = repository.clone("stale")
-    stale.commit()
-    repository.git("pull", "-q", str(stale))
+    repository.commit()
+    older = repository.clone("older")
     harmful = repository.commit(blog=WRONG_SERVER)
     await put(first, repository)
-    await config(second, "undo")
+    await config(second, *words)
 
-    # Neither an older pipeline nor a change on a node shows that git is corrected.
-    await put(first, stale)
-    edit(first, wiki=team_text("wiki"))
+    # These equal what runs, but do not show that git is corrected.
+    await put(first, older)
     await put(first)
-    repository.commit(shop=team_text("shop", 5), wiki=team_text("wiki"))
-    for node in cluster:
-        output = await refused(node, repository)
-        assert f"git revert {harmful[:10]}" in output
-        assert "+ virtual_server 192.0.2.11 80 TCP: real_server 10.0.0.3" in output
-    repository.git("revert", "--no-edit", harmful)
-    await put(first, repository)
-    assert (await weights(cluster, "shop"), await weights(cluster, "blog")) == ([5, 5], [1, 1])
+    dirty = repository.clone("dirty")
+    write_teams(dirty.path, blog=team_text("blog"))
+    await confirm(first, dirty)
 
+    other = repository.commit(shop=team_text("shop", 5))
+    output = await refused(second, repository)
+    assert f"has taken back version 2 (commit {harmful[:10]})" in output
+    changes, taken_back = output.split("which was taken back")
+    assert ("weight 1 -> 5" in changes, "weight 1 -> 5" in taken_back) == (True, False)
+    assert "+ virtual_server 192.0.2.11 80 TCP: real_server 10.0.0.3" in taken_back
+
+    repository.git("revert", "--no-edit", other, harmful)
+    await put(first, repository)
     repository.commit(blog=WRONG_SERVER)  # after the revert, this is a new decision
     await put(first, repository)
 
 
-async def test_no_number_of_older_pipelines_ends_an_undo(cluster, repository):
-    older = []
-    for name in ("first", "second"):
-        repository.commit()
-        older.append(repository.clone(name))
-    harmful = repository.commit(blog=WRONG_SERVER)
-    await put(cluster[0], repository)
-    await config(cluster[0], "undo")
-    for clone in older:
-        await put(cluster[0], clone)
-    repository.commit(wiki=team_text("wiki"))
-    assert f"git revert {harmful[:10]}" in await refused(cluster[0], repository)
+async def test_a_partial_revert_needs_the_word_which_ends_the_pause(cluster, repository):
+    node = cluster[0]
+    repository.commit(blog=WRONG_SERVER, shop=team_text("shop", 5))
+    await put(node, repository)
+    assert PAUSED in await config(node, "undo")
+    repository.commit(shop=team_text("shop"))
+    word = word_in(await refused(node, repository))
+    repository.commit(blog=team_text("blog"), shop=team_text("shop", 5))
+    await refused(node, repository, "--confirm", f"{word},resumes")
+    await confirm(node, repository)
+    repository.commit(shop=team_text("shop", 6))
+    await put(node, repository)
 
 
-async def test_a_revert_that_is_not_committed_does_not_end_an_undo(cluster, repository):
-    harmful = repository.commit(blog=WRONG_SERVER)
-    await put(cluster[0], repository)
-    await config(cluster[0], "undo")
-    edited = repository.clone("edited")
-    write_teams(edited.path, blog=team_text("blog"))
-    await put(cluster[0], edited, "--confirm", word_in(await refused(cluster[0], edited)))
-    repository.commit(wiki=team_text("wiki"))
-    assert f"git revert {harmful[:10]}" in await refused(cluster[0], repository)
-
-
-async def test_an_undone_change_returns_by_its_word_also_from_the_files_of_a_node(cluster):
+async def test_after_an_undo_the_files_of_any_node_need_the_word(cluster):
     first, second = cluster
     edit(first, blog=WRONG_SERVER)
     await put(first)
     await config(second, "undo")
+    await put(first)
     edit(second, shop=team_text("shop", 5))
-    await put(second)
-    edit(first, blog=WRONG_SERVER)
-    word = word_in(await refused(first, "--force"))
-    await put(first, "--confirm", word)
+    assert PAUSED in await refused(second, "--force")
+    await confirm(second)
     edit(first, shop=team_text("shop", 6))
     await put(first)
-    assert await weights(cluster, "blog") == [1, 1, 1]
 
 
-async def test_a_partial_revert_gets_a_trial_but_not_at_once(cluster, repository):
-    repository.commit(blog=WRONG_SERVER, shop=team_text("shop", 5))
-    await put(cluster[0], repository)
-    await config(cluster[0], "undo")
+async def test_a_restored_etcd_does_not_end_a_pause(cluster, repository):
+    node = cluster[0]
+    etcd = node.environment.etcd
+    backup = etcd.backup()
+    repository.commit(blog=WRONG_SERVER)
+    await put(node, repository)
+    await config(node, "undo")
+    etcd.set_down(membership(node).block.endpoints)
+    etcd.restore(backup)
+    await node.advance(20)
+    repository.commit(shop=team_text("shop", 5))
+    assert "etcd has lost version 2" in await refused(node, repository)
     repository.commit(blog=team_text("blog"))
-    await refused(cluster[0], repository, "--at-once")
-    await put(cluster[0], repository)
-    assert await weights(cluster, "shop") == [5, 5]
+    await confirm(node, repository)
+    repository.commit(shop=team_text("shop", 6))
+    await put(node, repository)
 
 
 # ---------------------------------------------------------------- failed trials
 
 
-async def test_what_has_failed_a_trial_is_only_tried_again_or_accepted(cluster, repository):
+async def test_a_failed_commit_is_tried_again_but_not_for_the_commit_of_another_team(cluster, repository):
     first, second = cluster
     harmful = repository.commit(blog=HARMFUL)
     with fail_checks_of_the_broken_port(cluster), mock.patch.object(NodeTrial, "require", return_value=""):
-        assert f"revert or correct commit {harmful[:10]}" in await put(first, repository, status=1)
+        assert "the blog has no server" in await put(first, repository, status=1)
         await config(first, "diff")  # its files are restored
+        assert "leave out --at-once" in await refused(second, repository, "--at-once")
+        assert "the blog has no server" in await put(first, repository, status=1)
+
+        innocent = repository.commit(shop=team_text("shop", 5))
+        output = await refused(first, repository, "--accept")
+        assert f"(commit {harmful[:10]}) has failed its trial" in output
+        output += await confirm(first, repository, status=1)
+        repository.commit(shop=team_text("shop", 6))
+        output += await refused(first, repository)
+        assert innocent[:10] not in re.sub(r"is published.*", "", output)
+
         repository.commit(shop=team_text("shop", 5))
-        assert f"git revert {harmful[:10]}" in await refused(second, repository, "--at-once")
-        assert "so the trial decides" in await put(first, repository, status=1)
         await put(first, repository, "--accept")
     assert await weights(cluster, "shop") == [5, 5]
 
@@ -518,25 +531,15 @@ async def test_a_failed_test_must_be_repeated_on_the_node_that_has_shown_the_har
     repository.commit(blog=HARMFUL)
     with fail_checks_of_the_broken_port([second]):
         await put(second, repository, status=1)
+    repository.commit(blog=team_text("blog", 2))
     with mock.patch.object(NodeTrial, "require", return_value="it has no clients now") as require:
         output = await put(first, repository, status=1)
         assert "lb1 runs it" in output
         assert "it has no clients now" in " ".join(output.split())
         assert [call.args[0] for call in require.call_args_list] == [[("quorum_lost", "blog")]]
-        repository.commit(blog=team_text("blog", 2))
-        await put(first, repository)
-
-
-async def test_accept_waives_a_failed_test_also_after_another_commit(cluster, repository):
-    first, second = cluster
-    repository.commit(blog=HARMFUL)
-    with fail_checks_of_the_broken_port([second]):
-        await put(second, repository, status=1)
-    repository.commit(shop=team_text("shop", 5))
-    with mock.patch.object(NodeTrial, "require", return_value="it has no clients now"):
-        await put(first, repository, status=1)
         await put(first, repository, "--accept")
-    assert await weights(cluster, "shop") == [5, 5]
+        repository.commit(shop=team_text("shop", 5))
+        await put(first, repository)
 
 
 async def test_accept_waives_the_test_of_the_nodes_own_hold_after_another_edit(cluster):
@@ -545,119 +548,119 @@ async def test_accept_waives_the_test_of_the_nodes_own_hold_after_another_edit(c
     with fail_checks_of_the_broken_port([first]):
         await put(first, status=1)
     with mock.patch.object(NodeTrial, "require", return_value="it has no clients now"):
-        edit(first, shop=team_text("shop", 4))
+        edit(first, blog=team_text("blog", 4))
         await put(first, status=1)
-        edit(first, shop=team_text("shop", 5))
+        edit(first, blog=team_text("blog", 5))
         await put(first, "--accept")
-    assert await weights(cluster, "shop") == [5, 5]
+    assert await weights(cluster, "blog") == [5, 5]
 
 
-@pytest.mark.parametrize("weight", [1, 2], ids=["repeated", "corrected"])
-async def test_a_version_that_a_rolled_back_node_refuses_leaves_it_rolled_back(cluster, repository, weight):
-    first, second = cluster
+# ---------------------------------------------------------------- rollbacks of single nodes
+
+
+@pytest.fixture
+async def rolled_back(cluster, repository):
+    """Version 2 has added the wiki, and lb2 has gone back to the text of version 1."""
     repository.commit(wiki=team_text("wiki"))
-    await put(first, repository)
-    await ctl(second, "config", "rollback", "1")
-    await second.advance(3)
+    await put(cluster[0], repository)
+    await ctl(cluster[1], "config", "rollback", "1")
+    await cluster[1].advance(3)
+    return cluster
 
-    edit(first, wiki=team_text("wiki", weight))
-    output = await put(first, status=1)
-    assert "lb2 runs another text" in output
-    word = re.search(r"hold-\w+", output)[0]
-    await first.advance(10)
+
+async def test_a_rolled_back_node_needs_the_word_for_any_other_text(rolled_back, repository):
+    first, second = rolled_back
+    repository.commit(shop=team_text("shop", 5))
+    output = await refused(first, repository)
+    assert f"{OWN_TEXT}, that of version 1" in output
+    assert "+ virtual_server 192.0.2.12" in output.split("which was taken back")[1]
+    await put(second, repository, "--confirm", word_in(output))
+    assert await weights(rolled_back, "wiki") == [1, 1]
+    assert second.runtime.life_cycle.holds == []
+
+
+async def test_a_revert_reaches_a_rolled_back_node_without_a_word(rolled_back, repository):
+    repository.commit(wiki=None)
+    await put(rolled_back[0], repository, "--yes")
+    await rolled_back[0].advance(3)
+    await ctl(rolled_back[0], "cluster", "status", "--check")
+
+
+async def test_a_rolled_back_node_that_was_away_stays_behind_until_its_hold_ends(rolled_back, repository):
+    first, second = rolled_back
+    await second.stop()
+    await first.advance(3)
+    repository.commit(shop=team_text("shop", 5))
+    await put(first, repository)
+    await second.start()
+    await first.advance(5)
+    assert (await weights([second], "wiki"), await weights([second], "shop")) == ([], [1, 1])
+    assert OWN_TEXT in (await ctl(first, "cluster", "status", "--check", status=1)).stdout
+
+    await ctl(second, "reload", "--confirm", view(first)["nodes"]["lb2"]["hold"])
+    await first.advance(5)
+    assert await weights(rolled_back, "shop") == [5, 5]  # it was merely behind then
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)], ids=["there", "on a later node"])
+async def test_a_node_returns_to_its_own_text_if_the_version_that_names_it_fails(
+    rolled_back, repository, order
+):
+    publisher, last = (rolled_back[index] for index in order)
+    verdicts = [TrialResult(), TrialResult("harmful")]
+    repository.commit(shop=team_text("shop", 5))
+    with mock.patch.object(NodeTrial, "watch", side_effect=verdicts):
+        assert f"{last.name}: harmful" in await confirm(publisher, repository, status=1)
+    first, second = rolled_back
+    await second.stop()
+    await second.start()
+    await first.advance(5)
     assert view(first)["newest_version"]["is_complete"]
     assert (await weights([first], "wiki"), await weights([second], "wiki")) == ([1, 1], [])
-    assert view(first)["nodes"]["lb2"]["version_differs"]
-
-    edit(first, wiki=team_text("wiki", weight))
-    await put(first, "--confirm", word)
-    assert await weights(cluster, "wiki") == [weight, weight]
+    assert await weights(rolled_back, "shop") == [1, 1]
+    assert OWN_TEXT in await refused(first, repository)
 
 
-async def test_a_rollback_outlasts_a_correction_that_fails_its_trial_there(cluster, repository):
-    first, second = cluster
+async def test_a_node_returns_to_its_own_text_if_that_version_has_failed_in_its_absence(
+    rolled_back, repository
+):
+    first, second = rolled_back
     repository.commit(shop=team_text("shop", 5))
-    await put(first, repository)
-    await ctl(second, "config", "rollback", "1")
-    await second.advance(3)
-
-    edit(first, shop=team_text("shop"), blog=HARMFUL)
-    with fail_checks_of_the_broken_port([second]):
-        assert "the blog has no server" in await put(first, status=1)
-    await first.advance(10)
-    assert view(first)["newest_version"]["is_complete"]
-    assert (await weights([first], "shop"), await weights([second], "shop")) == ([5, 5], [1, 1])
-
-    edit(first, shop=team_text("shop"))
-    await put(first)
-    assert await weights(cluster, "shop") == [1, 1]
-    assert not second.runtime.life_cycle.is_rolled_back
-
-
-async def test_put_spares_an_edit_on_trial_on_a_rolled_back_node(cluster, repository):
-    first, second = cluster
-    repository.commit(shop=team_text("shop", 5))
-    await put(first, repository)
-    await ctl(second, "config", "rollback", "1")
-
-    edit(second, shop=team_text("shop"), wiki=team_text("wiki"))
-    edit(first, shop=team_text("shop"))
     with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
-        second.runtime.life_cycle.submit(ReloadRequest(trial_seconds=5))
-        await second.advance(3)
-        assert "lb2 runs an edit" in await refused(first)
-        await second.advance(10)
-    assert await weights([second], "wiki") == [1, 1]
+        await confirm(second, repository, "--no-wait")
+        await until(first, lambda: view(first)["nodes"]["lb1"]["version_on_trial"])
+        await second.stop()
+        await config(first, "undo")
+    repository.commit(shop=team_text("shop", 6))
+    await confirm(first, repository)
+    await second.start()
+    await first.advance(5)
+    assert (await weights([second], "wiki"), await weights([second], "shop")) == ([], [1, 1])
 
 
-async def test_the_return_from_a_failed_version_spares_a_rolled_back_node_with_a_trial(form, repository):
-    first, _, third = await form(names=("lb1", "lb2", "lb3"))
-    await put(first, repository)
-    repository.commit(shop=team_text("shop", 5))
-    await put(first, repository)
-    await ctl(third, "config", "rollback", "1")
-    await third.advance(3)
-
-    # The version passes on lb1 and fails on lb2, while an edit is on trial on lb3.
-    verdicts = [(1, TrialResult()), (2, TrialResult("harmful")), (8, TrialResult())]
-
-    async def watch(*_):
-        return await asyncio.sleep(*verdicts.pop(0))
-
-    edit(first, shop=team_text("shop", 2))
-    with mock.patch.object(NodeTrial, "watch", watch):
-        await put(first, "--no-wait")
-        await until(first, lambda: len(verdicts) == 1)
-        edit(third, shop=team_text("shop"), wiki=team_text("wiki"))
-        third.runtime.life_cycle.submit(ReloadRequest(trial_seconds=8))
-        await first.advance(20)
-    assert view(first)["newest_version"]["is_complete"]
-    assert (await weights([third], "shop"), await weights([third], "wiki")) == ([1, 1], [1, 1])
-
-
-async def test_a_rollback_is_no_edit_while_its_hold_is_being_saved(cluster, repository):
+async def test_a_node_guards_an_edit_on_trial_that_the_publisher_has_not_seen(cluster, repository):
     first, second = cluster
     repository.commit(shop=team_text("shop", 5))
-    await put(first, repository)
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
+        publishing = first.start_ctl("cluster", "config", "put", str(repository))
+        await first.advance(3)
+        edit(second, wiki=team_text("wiki"))
+        second.runtime.life_cycle.submit(ReloadRequest(trial_seconds=5))
+        result = await first.clock.run(publishing)
+        await first.advance(10)
+    assert (result.status, "put --version 2 --confirm put-" in result.stderr) == (1, True)
+    assert (await weights([first], "shop"), await weights([second], "wiki")) == ([5, 5], [1, 1])
 
-    life_cycle = second.runtime.life_cycle
-    with mock.patch.object(life_cycle._reloader, "verify", side_effect=slow_trial):
-        life_cycle.submit(ReloadRequest(generation=1))
-        await second.advance(3)
-        assert view(first)["nodes"]["lb2"]["version_differs"]
-        edit(first, shop=team_text("shop", 2))
-        await put(first)
-    assert await weights(cluster, "shop") == [2, 2]
 
-
-async def test_the_return_from_a_failed_version_replaces_the_edit_that_it_came_from(cluster):
+async def test_a_node_keeps_its_edit_if_the_version_that_it_has_made_of_it_fails(cluster):
     first, second = cluster
     await run_edit(cluster, first, wiki=team_text("wiki"))
     with mock.patch.object(second.runtime.life_cycle, "judge", return_value=Validation("not here")):
         await put(first, "--at-once", "--no-wait")
         await until(first, lambda: view(first)["newest_version"]["number"] == 3)
     await first.advance(10)
-    assert await weights([first], "wiki") == []
+    assert await weights([first], "wiki") == [1, 1]
+    assert view(second)["own_texts"]["nodes"] == ["lb1"]
 
 
 async def test_a_full_disk_records_nothing(cluster, repository):

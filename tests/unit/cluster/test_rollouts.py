@@ -243,9 +243,27 @@ async def test_the_status_names_a_node_that_runs_another_text(cluster):
     assert [kinds(node) for node in cluster] == [[], ["version_differs"], []]
     assert re.search(r"(?m)^lvs2 .* differs from version 1 ", (await ctl(third, "cluster", "status")).stdout)
     await ctl(third, "cluster", "status", "--check", status=1)
-    await ctl(first, *PUT, "--version", "1")  # with a trial on that node
+
+    # The commands that `status` prints end it.
+    (problem,) = membership(second).problems()
+    command = re.search(r"`keepalive-ctl ([^`]*--confirm \S+)`", problem.remedy)[1]
+    assert command in " ".join((await ctl(third, "cluster", "status")).stdout.split())
+    assert "the edit that ran here is saved in" in (await ctl(first, *command.split())).stdout
     await until_differing()
-    assert kinds(second) == ["edit_replaced"]
+    assert kinds(second) == []
+
+
+async def test_the_status_names_a_held_node_and_its_word(cluster):
+    first, second, _ = cluster
+    await ctl(first, *PUT, "--at-once")
+    second.config_file.write_text(MAIN + SERVERS.replace("192.0.2.10", "192.0.2.11"))
+    await ctl(second, "reload")
+    await ctl(second, "config", "rollback", "1")
+    await until(first, lambda: view(first)["nodes"]["lvs2"]["hold"])
+    output = " ".join((await ctl(first, "cluster", "status", "--check", status=1)).stdout.split())
+    await ctl(second, *re.search(r"lvs2 is held.*?`keepalive-ctl (.*?)`", output)[1].split())
+    await until(first, lambda: not view(first)["nodes"]["lvs2"]["problem"])
+    await ctl(first, "cluster", "status", "--check")
 
 
 async def test_the_status_names_problems_and_missing_nodes(cluster):
@@ -303,6 +321,7 @@ async def test_an_operator_stops_a_rollout_in_its_trial(cluster, words):
         await ctl(first, *words)
         assert (await first.clock.run(publishing)).status == 1
     assert await tables(*cluster) == [{A: 1, B: 1}] * 3
+    assert "the cluster is paused" in (await put(cluster[1], HEAVIER, status=1)).stderr
 
 
 async def test_an_undo_neither_runs_nor_minds_a_refused_edit_of_another_file(cluster):
@@ -340,16 +359,18 @@ async def test_a_version_adds_and_removes_the_file_of_a_team(mock_cluster, tmp_p
     assert list(await second.table()) == [SERVICE]
 
 
-async def test_put_brings_back_a_rollback_only_where_it_names_the_hold(cluster):
+async def test_one_word_covers_the_hold_of_this_node_and_the_rollback_of_another(cluster):
     first, second, _ = cluster
     await put(first, SERVERS, "--at-once")
-    good = [node.runtime.history.current.number for node in (first, second)]
     await put(first, HEAVIER, "--at-once")
-    words = []
-    for node, number in zip((first, second), good, strict=True):
-        await ctl(node, "config", "rollback", str(number))
-        words += [hold.word for hold in node.runtime.life_cycle.holds]
+    for node in (first, second):
+        await ctl(node, "config", "rollback", "1")
+    await first.advance(3)
 
-    assert words[0] in (await put(first, HEAVIER + "# again\n", status=1)).stderr
-    await put(first, HEAVIER + "# again\n", "--confirm", ",".join(words))
+    refusal = (await put(first, HEAVIER + "# again\n", "--force", status=1)).stderr
+    assert "is held by a rollback" in refusal
+    assert "lvs2 runs a text of its own" in refusal
+    (word,) = re.findall(r"--confirm (\S+)`", refusal)
+    await put(first, HEAVIER + "# other\n", "--confirm", word, status=1)
+    await put(first, HEAVIER + "# again\n", "--confirm", word)
     assert await tables(first, second) == [{A: 5, B: 5}] * 2

@@ -7,10 +7,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from keepalive_py.cluster.local_version import LocalVersion
+from keepalive_py.cluster.own_text import OwnText, name_of
 from keepalive_py.cluster.shared_files import SharedFiles
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import MAX_ATTEMPTS, Trials
-from keepalive_py.cluster.versions import Version
+from keepalive_py.cluster.versions import Version, digest_of
 from keepalive_py.control.backend import ReloadState
 from keepalive_py.control.reloads import Reload, TrialResult
 from keepalive_py.system.state_directory import StateDirectory
@@ -34,11 +35,12 @@ class Node:
         self.local = LocalVersion(StateDirectory(str(self._directory)), "web")
         await self.local.load()
         files = SharedFiles([str(self._path)], None, StateDirectory(str(self._directory)), self.local)
-        self.trials = Trials(files, 0, "here", FileSwitch(self), self.local)
+        switch = FileSwitch(self)
+        self.trials = Trials(files, 0, "here", switch, self.local, OwnText("here", files, switch, self.local))
         await self.trials.resume()
 
-    async def take(self, number, content, publisher="other"):
-        await self.trials.run(Version(number, node=publisher), content)
+    async def take(self, number, content, publisher="other", holds=""):
+        await self.trials.run(Version(number, node=publisher, holds=holds), content)
 
     def copies(self):
         return sorted(path.read_bytes() for path in Path(self._directory).glob("unpublished/*"))
@@ -49,7 +51,13 @@ class Node:
         return (self.file, self.running, *numbers)
 
     def reload_state(self):
-        return ReloadState(generation=1)
+        return ReloadState(generation=1, digest=digest_of(self.running))
+
+    def rollback_words(self):
+        return ()
+
+    async def running_edits(self, _shared):
+        return {str(self._path): self.running}
 
     async def runs(self, shared):
         return shared.texts == {str(self._path): self.running}
@@ -136,8 +144,17 @@ async def test_an_edit_during_a_failing_trial_stays_in_the_file(node):
 
 async def test_a_failed_version_leaves_the_text_that_an_operator_has_reloaded(node):
     node.file = node.running = b"mine"
-    await node.take(2, b"bad")
+    await node.take(2, b"bad", holds=name_of("here", digest_of(b"mine")))
     assert node.state() == (b"mine", b"mine", 1, 2)
+
+
+@pytest.mark.parametrize(
+    "holds", ["", name_of("here", digest_of(b"older")), name_of("other", digest_of(b"mine"))]
+)
+async def test_a_version_that_does_not_name_the_text_of_this_node_leaves_it(node, holds):
+    node.file = node.running = b"mine"
+    await node.take(2, b"two", holds=holds)
+    assert (node.state(), node.local.trial) == ((b"mine", b"mine", 1, None), None)
 
 
 @pytest.mark.slow
