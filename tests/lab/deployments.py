@@ -15,7 +15,8 @@ With an odd seed, the daemon has the name keepalived. Then the same holds after 
 blank, on hold, or is the missing main file, or a running instance would move to a missing interface.
 
 Some histories cut a file or roll back. Under such a hold, keepalived gets the files that were accepted last,
-and the daemon must have a critical problem. A restart that finds no file leaves the table, as the package's
+and the daemon must have a critical problem. Files without the accepted address run in spite of a rollback.
+A restart that finds no file leaves the table, as the package's
 `--dont-release-ipvs` says, so only the addresses are compared. The output counts both.
 """
 
@@ -259,7 +260,7 @@ class History:
             self._write(MAIN, self._main())
 
     def roll_back(self):
-        """Undo one setting that no other edit writes. Rewriting or deleting its file takes it away."""
+        """Undo one setting that no other edit writes. All other files are then on hold."""
         if not self.is_running:
             return
         self.signal()
@@ -284,13 +285,21 @@ class History:
             return {}
         return dict(self.files) if "include" in self.files[MAIN] else {MAIN: self.files[MAIN]}
 
-    def _is_held(self):
-        return bool(self.cut) or (
-            self.has_rolled_back and any(UNDONE in text for text in self._read_files().values())
-        )
+    def _is_held(self, is_lenient=True):
+        """A start is lenient, and so is each reload under the name keepalived."""
+        files = self._read_files()
+        if self.cut or not self.has_rolled_back:
+            return bool(self.cut)
+        addresses = [re.findall(r"\S+/32", each.get(MAIN, "")) for each in (files, self.accepted)]
+        if is_lenient and addresses[0] != addresses[1]:
+            return False
+        lines = [
+            [text for _, text in sorted(each.items()) if text.strip()] for each in (files, self.accepted)
+        ]
+        return lines[0] != lines[1]
 
-    def _accept(self):
-        assert not self._is_held(), "held files were applied"
+    def _accept(self, is_lenient=True):
+        assert not self._is_held(is_lenient), "held files were applied"
         self.accepted = self._read_files()
         self.has_rolled_back = False
 
@@ -315,7 +324,7 @@ class History:
 
     def _reload_by(self, action):
         if self.is_running and self._ask_daemon(action, "Reload (complete|refused)") == "Reload complete":
-            self._accept()
+            self._accept(self.is_keepalived)
 
     def signal(self):
         self._reload_by(self.daemon.reload)
@@ -339,7 +348,7 @@ class History:
         end = self._ask_daemon(lambda: self.daemon.send(upgrade.SIGNAL), "Startup complete|Upgrade refused")
         assert end, f"the upgrade has ended the daemon\n{self.daemon.tail()}"
         if end == "Startup complete" and self._config()["origin"] == "files":
-            self._accept()
+            self._accept(is_lenient=False)
 
     def _config(self):
         eventually(self.daemon.control.exists, within=LIMIT, what="the control socket")

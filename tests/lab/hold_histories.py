@@ -4,8 +4,8 @@
     PYTHONPATH=tests python -m lab.hold_histories 20 --outcomes
 
 The daemon is that of the test kit, under the name keepalived. The verdict of a trial is played, and the
-services have no clients. `play` fails if the harmful change runs again unasked, or if the last command does
-not apply files that have no undone change and no typo.
+services have no clients. `play` fails if other files than the restored ones run unasked, or if the last
+command does not apply files without a typo that it should.
 """
 
 import argparse
@@ -62,6 +62,10 @@ COMMANDS = ("reload", "reload --confirm", "reload --trial", "SIGHUP", "a restart
 DENIED = (("clients_denied", "TCP 192.0.2.10:8000"),)
 
 
+def words_of(text):
+    return [line.split() for line in re.split("[;\n]", text) if not line.startswith("#") and line.strip()]
+
+
 class History:
     def __init__(self, seed, directory):
         self.chance = random.Random(seed)
@@ -97,6 +101,11 @@ class History:
         )
         return not (await self.runtime.life_cycle.submit(request).result()).failure
 
+    def restore(self):
+        self.texts = {name: f"# restored;{text}" for name, text in FILES.items()}
+        self.write()
+        self.story.append("both files get their first text back, with a comment")
+
     async def run(self):
         """Return whether the files run after the last command."""
         chance, harmful = self.chance, self.chance.choice(HARMFUL)
@@ -119,26 +128,28 @@ class History:
             if chance.random() < 0.5:
                 assert not await self.command(chance.choice(COMMANDS)), self.story
 
-        ending = chance.choice(("nothing", "revert", "revert", "third value", "revert another", "revert all"))
-        is_left, is_reverted = True, False
+        ending = chance.choice(("nothing", "revert", "third value", "restore", "restore", "new number"))
         if ending == "third value" and harmful[2]:
-            is_left = not self.edit("shop.conf", harmful[1], harmful[2])
-        if ending in ("revert", "revert all"):
+            self.edit("shop.conf", harmful[1], harmful[2])
+        elif ending == "revert":
             found = re.search(r"real_server 10.0.0.66 [^}]*};waddr", self.texts["shop.conf"])
-            is_reverted = self.edit("shop.conf", found[0] if found else harmful[1], harmful[0])
-            is_left = False
-        for old, new, _ in {"revert another": others[:1], "revert all": others}.get(ending, ()):
-            is_reverted = self.edit("shop.conf", new, old)
-        has_typo = chance.random() < 0.3 and self.edit("blog.conf", *chance.choice(TYPOS))
+            self.edit("shop.conf", found[0] if found else harmful[1], harmful[0])
+        elif ending == "restore":
+            self.restore()
+        elif ending == "new number":
+            self.edit("shop.conf", "virtual_router_id 7", "virtual_router_id 8")
+        has_typo = chance.random() < 0.2 and self.edit("blog.conf", *chance.choice(TYPOS))
         last = chance.choice((*COMMANDS, "reload --trial", "reload --confirm WORD"))
+        is_restored = all(words_of(self.texts[name]) == words_of(text) for name, text in FILES.items())
+        # The failed test needs the shop's clients, unless the shop has moved, or is as it ran.
+        shops = (words_of(texts["shop.conf"]) for texts in (self.texts, FILES))
+        may_be_tried = has_failed and "--trial" in last
+        is_test_gone = "192.0.2.10 8000" not in self.texts["shop.conf"] or next(shops) == next(shops)
         runs = await self.command(last)
 
-        is_freed = harmful is SERVER and "delay_loop 5" in self.texts["shop.conf"] and HARMLESS[0] in others
-        may_return = "WORD" in last or ("--trial" in last and is_reverted) or is_freed
-        assert not (runs and is_left) or may_return, self.story
-        is_clean = not is_left and (ending == "revert all" or not others)
-        is_released = is_clean or "WORD" in last or ("--trial" in last and is_reverted)
-        assert runs or has_typo or not is_released, self.story
+        yields = ending == "new number" and last in ("SIGHUP", "a restart")
+        is_released = is_restored or "WORD" in last or yields or (may_be_tried and is_test_gone)
+        assert runs == is_released or (has_typo and not runs), self.story
         return runs
 
 

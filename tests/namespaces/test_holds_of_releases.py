@@ -4,14 +4,18 @@ import contextlib
 import json
 
 import pytest
+from lab import pair_histories
 from lab.daemons import KeepalivePy
-from releases.installation import Installation
+from releases import LAST_RELEASE
+from releases.installation import Installation, source_of
 
 from keepalive_py.client.blocking import Client
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import eventually
+
+WAYS_BACK = ("rollback", "kernel")
 
 
 def service(port, weight, line=""):
@@ -71,7 +75,38 @@ def test_a_pin_becomes_a_hold_on_the_files_that_the_rollback_has_undone(node):
     assert [(hold["cause"], hold["files"]) for hold in holds] == [("rolled_back", [str(node.shop)])]
     assert (node.weights_at_start(), (node.state / "config/pin.json").exists()) == ([1, 1], False)
     node.shop.write_text(service(80, 4))
+    assert node.weights_at_start() == [1, 1]
+    node.control.post("/v1/config/apply", confirm=True, hold=holds[0]["word"])
     assert node.weights_at_start() == [3, 4]
+
+
+@pytest.mark.release(but=["rollback"])  # CI has the other case
+@pytest.mark.parametrize(("release", "way_back"), [(LAST_RELEASE, way) for way in WAYS_BACK], ids=WAYS_BACK)
+def test_a_hold_outlasts_an_upgrade_and_a_downgrade(node, release, way_back):
+    def holds_after(change):
+        node.daemon.stop()
+        change()
+        node.start()
+        status = node.control.get("/v1/config")
+        assert status["origin"] == "generation 1"
+        return [(hold["cause"], hold["word"]) for hold in status["holds"]]
+
+    node.reload(service(80, 2, "lb_algo conhash" if way_back == "kernel" else ""))
+    if way_back == "rollback":
+        node.control.post("/v1/config/rollback", generation=1)
+    holds = holds_after(lambda: node.blog.write_text(service(81, 3)))
+    assert len(holds) == 1
+    assert holds_after(node.installation.upgrade) == holds
+    assert holds_after(lambda: node.installation.upgrade(source_of(release))) == holds
+    node.blog.write_text(service(81, 1))
+    assert node.reload(service(80, 1))["state"] == "accepted"
+
+
+@pytest.mark.release(but=["0"])  # CI has other cases
+@pytest.mark.parametrize("first", range(0, 24, 4))
+def test_no_start_of_a_pair_has_more_fights_than_with_the_last_release(first):
+    worse, counts = pair_histories.compare(range(first, first + 4))
+    assert (worse, counts["deployments"] > 4) == ([], True)
 
 
 @pytest.mark.parametrize("release", ["7f074a8"])

@@ -767,6 +767,71 @@ async def test_damage_that_runs_for_the_sake_of_other_nodes_is_critical_until_it
         assert (node.running(), critical()) == ([2, 2], expected)
 
 
+PAIR = """vrrp_instance a {;interface lo;virtual_router_id 1;version 2;advert_int 1
+authentication {;auth_type PASS;auth_pass first;};virtual_ipaddress {;192.0.2.10;192.0.2.11;};}
+"""
+PASSWORD, ADDRESS = ("first", "second"), ("192.0.2.11;", "")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("undone", "later", "runs"),
+    [
+        ((), PASSWORD, True),
+        ((), ADDRESS, True),
+        ((), ("advert_int 1", "advert_int 2"), True),
+        ((), ("router_id 1", "router_id 2"), True),
+        ((), ("interface lo", "interface lo;priority 7"), False),
+        ((), ("192.0.2.11", "192.0.2.1l"), False),  # damage, and no removal
+        (PASSWORD, ("instance a", "instance b"), False),
+        (PASSWORD, ("version 2", "version 2;version 2"), False),
+        (PASSWORD, ("second", "third"), True),
+        (PASSWORD, ADDRESS, True),
+        (ADDRESS, ("instance a", "instance b"), False),
+        (ADDRESS, ("192.0.2.10", "192.0.2.12"), True),
+    ],
+)
+async def test_a_hold_yields_to_a_fight_that_was_not_taken_back(node, monkeypatch, undone, later, runs):
+    def write(text, weight):
+        node.edit("blog", weight, before=text.replace(";", "\n"))
+
+    def critical():
+        problems = node.runtime.components.problems()
+        return [each.kind for each in problems if each.severity is Severity.CRITICAL and "hold" in each.kind]
+
+    monkeypatch.setattr(sys, "argv", ["/usr/sbin/keepalived"])
+    node.runtime.history.generations.kept = 10
+    write(PAIR, 1)
+    await node.confirm()
+    text = PAIR.replace(*undone) if undone else PAIR
+    write(text, 2)
+    await node.reload()
+    await node.requests.rollback(2)
+    write(text.replace(*later), 2)
+
+    started = load_at_start(node.runtime.options, read_only=True)
+    assert (weights(started), bool(started.overruled_hold)) == (([2, 1], True) if runs else ([1, 1], False))
+    assert (node.at_start(is_upgrade=True), await node.reload()) == ([1, 1], "rolled_back")
+    for _ in range(2):
+        await node.requests.apply(confirm=False, unattended=True)
+        assert (node.running(), critical()) == (([2, 1], ["hold_overruled"]) if runs else ([1, 1], []))
+    await node.reload()
+    assert critical() == []
+
+
+async def test_a_fight_that_was_reverted_is_new_when_it_comes_again(node):
+    node.runtime.history.generations.kept = 10
+    first = PAIR.replace(";", "\n")
+    for weight, text in enumerate((first, first.replace(*PASSWORD)), 1):
+        node.edit("blog", weight, text)
+        await node.confirm()
+    await node.requests.rollback(2)
+    node.edit("blog", 2, first)
+    assert await node.reload() == "rolled_back"
+    node.edit("blog", 2, first.replace(*PASSWORD))
+    assert node.at_start() == [2, 1]
+
+
 async def test_a_hold_of_an_earlier_release_names_what_runs(rolled_back):
     file = rolled_back.directory / "state/config/held.json"
     (hold,) = json.loads(file.read_text())["edits"]

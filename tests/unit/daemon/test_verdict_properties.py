@@ -356,6 +356,11 @@ async def test_every_caller_gets_the_same_verdict(seed, tmp_path, monkeypatch):
         if past != "nothing" and FAULT[1] + "\n" in file.read_text() and not load(runtime.options).losses:
             assert verdict == "held"
 
+        # Files without one of the addresses may run in spite of a hold, or the node would keep it.
+        if verdict == "held" and load_at_start(runtime.options, read_only=True).overruled_hold:
+            assert routers(load(runtime.options).config) != routers(runtime.running.written)
+            return
+
         for has_stopped in (True, False):
             await runtime.history.note_run(has_stopped=has_stopped)
             started = load_at_start(runtime.options, read_only=True)
