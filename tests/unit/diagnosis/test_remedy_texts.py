@@ -28,6 +28,7 @@ COMMAND = re.compile(
 CRITICAL = re.compile(r"CRITICAL|\b_?critical\(|self\._failed\(")
 # The kinds whose commands other tests than those of CASES run.
 ELSEWHERE = {
+    "hold_overruled": "unit/daemon/test_life_cycle.py::test_a_hold_yields_to_a_fight_that_was_not_taken_back",
     "conntrack_full": "kernel/test_remedies_ipvs.py::test_the_command_for_a_full_conntrack_table_makes_room",
     "udp_dropped": "unit/dataplane/test_fullnat_kernel.py::test_problems_come_from_the_kernel_in_use",
 }
