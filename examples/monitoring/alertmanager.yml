@@ -42,6 +42,6 @@ inhibit_rules:
   - source_matchers: ['alertname="AddressAnnouncedNowhere"']
     target_matchers: ['alertname="AddressNotAnnounced"']
     equal: [cluster, vip]
-  - source_matchers: ['alertname="VersionDiffers"']
-    target_matchers: ['alertname="Problem"', 'kind="version_differs"']
+  - source_matchers: ['alertname=~"VersionDiffers|ConfigOnHold"']
+    target_matchers: ['alertname="Problem"', 'kind=~"version_differs|config_on_hold"']
     equal: [cluster, instance]

@@ -158,6 +158,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs another configuration than the cluster"
           runbook: "docs/problems.md#version_differs"
+          description: "It takes no version. keepalive-ctl status prints the command that replaces its text."
+
+      - alert: ConfigOnHold
+        expr: >-
+          keepalive_problem{kind="config_on_hold", severity="warning"} > 0
+          unless on (instance) keepalive_problem{kind="version_differs"} > 0
+          unless on (instance) keepalive:standby
+          unless on (instance) keepalive:drained
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} is on hold, and applies no change of its files"
+          runbook: "docs/problems.md#config_on_hold"
+          description: "keepalive-ctl status prints the command that ends the hold."
 
       - alert: CriticalProblem
         expr: >-

@@ -677,6 +677,24 @@ tests:
             exp_annotations:
               summary: "lb1 runs another configuration than the cluster"
               runbook: "docs/problems.md#version_differs"
+              description: "It takes no version. keepalive-ctl status prints the command that replaces its text."
+
+  - name: a hold pages after ten minutes, unless the node's own text has paged already
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_problem{instance="lb1", kind="config_on_hold", severity="warning"}', values: "1x12"}
+      - {series: 'keepalive_problem{instance="lb2", kind="config_on_hold", severity="warning"}', values: "1x12"}
+      - {series: 'keepalive_problem{instance="lb2", kind="version_differs", severity="warning"}', values: "1x12"}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: ConfigOnHold}
+      - eval_time: 10m
+        alertname: ConfigOnHold
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1, kind: config_on_hold}
+            exp_annotations:
+              summary: "lb1 is on hold, and applies no change of its files"
+              runbook: "docs/problems.md#config_on_hold"
+              description: "keepalive-ctl status prints the command that ends the hold."
 
   - name: one flush of the ruleset opens no ticket; frequent ones and a change of IPVS do
     interval: 1m

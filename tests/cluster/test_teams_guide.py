@@ -117,9 +117,11 @@ def take_back(site):
     wrong = site.shell("git rev-parse HEAD")[:10]
     site.run(undo)
     site.shell(set_weight("192.0.2.10:80", 20))
-    assert f"git revert {wrong}" in refusal(site)
+    assert f"(commit {wrong})" in refusal(site)
     assert list(site.answers(BLOG, 20)) == ["server2"]
-    site.shell(f"git revert --no-edit {wrong}; git push -q; publish")
+    site.shell(f"git revert --no-edit {wrong}; git push -q")
+    word = re.search(r"--confirm (\S+)`", refusal(site))[1]  # git has the new weight too
+    site.shell(f"publish --confirm {word}")
     wait_for_newest_commit(site)
 
 

@@ -291,6 +291,22 @@ function* clusterTroubles() {
       text: newest.failure,
       isFolded: true,
     };
+  const own = cluster.own_texts;
+  for (const name of own?.nodes ?? [])
+    yield {
+      state: "warn",
+      title: name,
+      text: "runs a text of its own, and takes no version",
+      more: `to replace that: ${own.command}`,
+    };
+  for (const [name, node] of Object.entries(cluster.nodes))
+    if (node.hold && name !== cluster.node && !own?.nodes.includes(name))
+      yield {
+        state: "warn",
+        title: name,
+        text: "is held, and does not run its files",
+        more: `to run them, there: keepalive-ctl reload --confirm ${node.hold}`,
+      };
   for (const name of cluster.missing_nodes ?? [])
     yield { state: "warn", title: name, text: "is missing from the cluster" };
   for (const [server, nodes] of Object.entries(cluster.disagreements))

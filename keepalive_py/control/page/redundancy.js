@@ -96,6 +96,7 @@ function stateOfNode(name, node, cluster) {
   if (node.refused) return ["reload refused", "bad"];
   if (cluster.maintenance?.node === name) return [cluster.maintenance.action, "held"];
   if (node.version_differs) return ["differs", "warn"];
+  if (node.hold) return ["on hold", "warn"];
   if (node.problem) return ["warning", "warn"];
   if (node.addresses?.length) return ["serving", "ok"];
   return [node.standby?.length ? "standby" : "no address", "off"];

@@ -10,7 +10,7 @@ from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import ApiError, not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
-from keepalive_py.control.resources.config import ACCEPT, HOLD, MAX_DIGITS
+from keepalive_py.control.resources.config import ACCEPT, MAX_DIGITS
 from keepalive_py.control.resources.overrides import BEHALF, author
 
 VERSION: Final = Field(
@@ -39,6 +39,12 @@ FORCE: Final = Field(
     default=False,
     doc="Publish the file even if it is not based on the newest version, which can overwrite the change of "
     "another operator. With `version`, skip the trial if this version was accepted before.",
+)
+HOLD: Final = Field(
+    name="hold",
+    default="",
+    doc="The word that a refusal has named in its `hold`, or with `version` the word in `own_texts` of "
+    "/v1/cluster. It is valid only for the same files against what runs. Join several words with commas.",
 )
 REMOVE_FILES: Final = Field(
     name="remove_files",
@@ -155,8 +161,8 @@ CLUSTER: Final = (
         path="/v1/cluster",
         summary="Return the nodes of the cluster.",
         answer="Version, configuration, addresses, worst problem and connection rate of each node, the "
-        "missing nodes, servers on which they disagree, the node that is out of service, and why this one "
-        "should not stop now; {} without a `cluster` block.",
+        "missing nodes, those with `own_texts`, servers on which they disagree, the node that is out of "
+        "service, and why this one should not stop now; {} without a `cluster` block.",
         role=Role.READER,
         scope=Scope.NODE,
         handler=status,
