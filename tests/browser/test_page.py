@@ -124,7 +124,7 @@ async def test_a_failed_version_is_brief_and_goes_with_its_edit(page, show, monk
     node = {"version": "1.0", "servers": 6, "down_count": 0, "addresses": [], "version_running": 6}
     failure = "lvs1: TCP 192.0.2.1:80: has lost its quorum (status 404): correct it. If this is meant, say so"
     status = {"name": "web", "node": "lvs1", "error": "", "maintenance": None, "disagreements": {}}
-    status["newest_version"] = Version(7, previous=6, failure=failure).as_json()
+    status["newest_version"] = Version(7, good=6, failure=failure).as_json()
     status["nodes"] = {"lvs1": {**node, "refused": True}}
     monkeypatch.setattr(ClusterComponent, "status", lambda _: status)
     await show(config())
@@ -136,6 +136,12 @@ async def test_a_failed_version_is_brief_and_goes_with_its_edit(page, show, monk
     )
     status["nodes"] = {"lvs1": {**node, "refused": False}}
     await page.until(f"!{attention}.includes('Version 7')")
+
+    # A pause comes with the command that ends it.
+    status["nodes"] = {"lvs1": node, "lvs2": {**node, "hold": "hold-1"}}
+    status["own_texts"] = {"nodes": ["lvs1"], "command": "put --version 6 --confirm put-2"}
+    await page.until(f"{attention}.includes('put --version 6 --confirm put-2')")
+    assert "keepalive-ctl reload --confirm hold-1" in await text_of(page, "#attention")
 
 
 async def test_the_nodes_of_the_cluster_are_shown(

@@ -122,6 +122,25 @@ async def test_a_node_of_the_last_release_shares_several_files_with_this_one(etc
                 wait(partial(answers, clients[name]), True)
             operate(clients["old"], clients["new"], homes["old"] / "teams/shop.conf", 2)
             operate(clients["new"], clients["old"], homes["new"] / "teams/shop.conf", 3)
+            replace_an_edit("old", "new", 4)
+            replace_an_edit("new", "old", 5)
+
+    def replace_an_edit(publisher, editor, weight):
+        """Either release refuses before it publishes, and its word reaches the other."""
+        one, other = clients[publisher], clients[editor]
+        wait(
+            lambda: [each.get("/v1/cluster")["newest_version"]["is_complete"] for each in (one, other)],
+            [True] * 2,
+        )
+        (homes[editor] / "teams/shop.conf").write_text(SERVERS.replace("weight 1", "weight 9"))
+        other.get("/v1/config/preview")
+        other.post("/v1/config/apply", confirm=True)
+        wait(lambda: one.get("/v1/cluster")["nodes"][editor]["version_differs"], True)
+        (homes[publisher] / "teams/shop.conf").write_text(SERVERS.replace("weight 1", f"weight {weight}"))
+        with pytest.raises(RequestRejected) as refusal:
+            one.post("/v1/cluster/versions")
+        one.post("/v1/cluster/versions", hold=refusal.value.details["hold"])
+        wait(partial(weights, other), [weight, weight])
 
     await asyncio.to_thread(steps)
 

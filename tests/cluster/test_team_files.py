@@ -201,7 +201,9 @@ async def test_a_node_that_runs_a_file_more_or_less_differs(form, name):
     path.unlink() if path.exists() else path.write_text(service(12))
     assert [await node.ctl("reload", option) for option in ("--preview", "--confirm")] == [1, 0]
     await until(lambda: node.membership.status()["nodes"]["lvs1"]["version_differs"])
-    assert await put(node, "--version", "1", "--yes") == 0
+    assert await put(node, "--version", "1", "--yes") == 1
+    _, *command = node.membership.status()["own_texts"]["command"].split()
+    assert await node.ctl(*command, "--yes") == 0
     await until(lambda: node.membership.status()["nodes"]["lvs1"]["version_differs"] is False)
     assert (files(node), await weights(node)) == (FIRST, {10: 1, 11: 1})
 
