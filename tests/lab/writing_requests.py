@@ -105,7 +105,10 @@ async def with_a_shared_edit(cluster):
 
 async def with_a_version(cluster):
     await with_a_shared_edit(cluster)
-    await run(cluster, "cluster config put")
+    result = await cluster["lb1"].ctl("cluster", "config", "put")
+    if result.status:  # an earlier undo has paused the cluster
+        word = result.stderr.rpartition("--confirm ")[2].partition("`")[0]
+        await run(cluster, f"cluster config put --confirm {word}")
 
 
 async def with_a_missing_node(cluster):

@@ -9,7 +9,7 @@ from keepalive_py.cli.commands.daemon.cluster_config import follow
 from keepalive_py.client.api import NotAnswered
 
 ARGUMENTS = Namespace(no_wait=False, json=False)
-VERSION = {"number": 2, "created_at": 2.0, "node": "lb1", "at_once": False, "previous": 1, "failure": ""}
+VERSION = {"number": 2, "created_at": 2.0, "node": "lb1", "at_once": False, "good": 1, "failure": ""}
 
 
 def test_a_rollout_outlasts_its_daemon(capsys):
