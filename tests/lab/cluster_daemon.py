@@ -180,6 +180,9 @@ class ModelTrial:
     def with_quorum(self):
         return ["shop"] if self._has_worked else []
 
+    async def require(self, _tests, _config):
+        return ""  # the service always has clients
+
     async def watch(self, seconds, accepted=()):
         await asyncio.sleep(seconds / 2)
         is_worse = self._world.fails_trials or (self._has_worked and not self._works())

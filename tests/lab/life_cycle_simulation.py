@@ -8,9 +8,10 @@ Each operator has an own file on each node, and both edit the shared one. The in
 - held: no text that was refused as damaged, has not passed its trial or was rolled back runs, unless an
   operator asks for just that.
 - refused: no reload applies a refused text without a confirmation.
-- start: a start runs the files, unless one of them is damaged or held.
+- start: a start runs the files, unless one of them is damaged, or a change was undone since they last ran.
 - lost: an acknowledged change stays until an operator takes it back, and no edit vanishes.
-- undo: no undo fails, and all nodes reach it. Each history ends with one, while every trial would fail.
+- undo: no undo fails, and all nodes reach it, those with a text of their own after one word. Each history
+  ends with an undo, while every trial would fail.
 """
 
 import asyncio
@@ -47,7 +48,7 @@ class History:
         self.last_shared_edit = {}  # by host
         self.ran = {}  # the texts that have run last, by host
         self.held = defaultdict(set)  # the files that must not run, by host; each is a path with its text
-        self.may_be_held = defaultdict(set)  # those, with the other files of their edits
+        self.paused = set()  # the hosts that have undone a change since their files were accepted
         self.acknowledged = {}  # the text of each own file
         self.completed = set()  # the edits of the shared file whose rollout was acknowledged
         self.last_undo = 0  # its version
@@ -176,7 +177,13 @@ class History:
         change = self.last_shared_edit[host]  # the command is about the file, whoever has saved it last
         request = {"version": 0, "reason": "", "at_once": self.chance.random() < 0.2}
         undos = self.undos
-        version = await host.membership.publish(request, "root")
+        try:
+            version = await host.membership.publish(request, "root")
+        except ApiError as error:
+            if "hold" not in error.details or self.chance.random() < 0.3:
+                raise
+            self.world.counts["words"] += 1
+            version = await host.membership.publish({**request, "hold": error.details["hold"]}, "root")
         for _ in range(12):
             newest = host.membership._rollout.newest
             if newest.number != version["number"] or newest.failure:
@@ -207,25 +214,21 @@ class History:
         self.world.counts["refusals"] += 1
         self.held[host] |= damaged
 
-    def _on_read(self, host, texts):
+    def _on_read(self, host, _texts):
         request = host.daemon.request
-        edit = texts.items() - host.daemon.texts.items()
-        is_trial = request is not None and request.trial_seconds is not None
-        if is_trial or any(text.startswith(b"damaged") for _, text in edit):
-            self.may_be_held[host] |= edit
+        if request is not None and request.trial_seconds is not None:
+            self.paused.add(host)  # a crash may end the trial before it has applied the files
 
     def _release(self, host):
         """The texts that run are accepted. If all files are, each held file has changed."""
         self.held[host] -= host.daemon.texts.items()
         if host.daemon.running.loaded.instead_of is None:
             self.held[host].clear()
+            self.paused.discard(host)
 
     def _on_complete(self, host):
-        files, request = host.daemon.running.loaded.instead_of, host.daemon.request
-        if request.generation:
+        if host.daemon.request.generation:
             self.world.counts["rollbacks"] += 1
-        elif files is None and request.trial_seconds is None:
-            self.may_be_held[host].clear()
 
     def _on_running(self, host):
         texts, request = host.daemon.texts, host.daemon.request
@@ -240,7 +243,7 @@ class History:
         for path, text in self.held[host] & texts.items():
             self.world.check(self._is_asked_for(host, path, text, request), f"held: {host.name} runs {text}")
         if request is None and files is not None:
-            has_cause = not self.may_be_held[host].isdisjoint(files.capture.texts.items())
+            has_cause = host in self.paused
             has_cause |= any(text.startswith(b"damaged") for text in files.capture.texts.values())
             self.world.check(has_cause, f"start: {host.name} does not run {files.capture.texts}")
             self.world.counts["starts under a hold"] += 1
@@ -252,8 +255,8 @@ class History:
         elif files is None:
             self.held[host] |= new  # until it passes
         if request is not None and request.generation:
+            self.paused.add(host)
             self.held[host] |= undone
-            self.may_be_held[host] |= undone
 
     def _is_asked_for(self, host, path, text, request):
         if request is None:
@@ -271,7 +274,11 @@ class History:
         newest = rollouts[0].newest
         is_idle = not any(host.daemon.life_cycle.is_busy for host in self.hosts)
         is_known = all(each.newest == newest and each.local.trial is None for each in rollouts)
-        is_back = all(each.local.running and each.local.running.number >= self.last_undo for each in rollouts)
+        own_texts = (rollouts[0].own_texts() or {"nodes": ()})["nodes"]
+        is_back = all(
+            host.name in own_texts or (each.local.running and each.local.running.number >= self.last_undo)
+            for host, each in zip(self.hosts, rollouts, strict=True)
+        )
         has_ended = newest.is_complete or (newest.failure and not must_go_back(newest))
         return (
             is_idle
@@ -302,6 +309,13 @@ class History:
         self.world.fails_trials = True
         version = await self.undo(host)
         await self._wait_for_agreement()
+        if own_texts := host.membership._rollout.own_texts():
+            self.world.note(f"-- {own_texts['command']}")
+            *_, number, _, word = own_texts["command"].split()
+            request = {"version": int(number), "reason": "", "at_once": False, "hold": word}
+            self.last_undo = (await host.membership.publish(request, "root"))["number"]
+            await asyncio.sleep(2)
+            await self._wait_for_agreement()
         kept = []
         for each in self.hosts:
             digests = {digest_of(each.running), digest_of(self.world.files[each.path])}
