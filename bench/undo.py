@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import re
 import tempfile
 import time
 from dataclasses import replace
@@ -30,7 +31,11 @@ HARMFUL = replace(GOOD, services=GOOD.services[1:])
 def measure(site: Site, command: str) -> float:
     """Return the seconds until the command has seen all nodes run the old text."""
     site.write(1, HARMFUL)
-    site.ctl(1, "cluster", "config", "put", "--at-once").check_returncode()
+    put = ("cluster", "config", "put", "--at-once")
+    result = site.ctl(1, *put)
+    if word := re.search(r"--confirm (\S+)`", result.stderr):  # the last undo has paused the cluster
+        result = site.ctl(1, *put, "--confirm", word[1])
+    result.check_returncode()
     began = time.monotonic()
     site.ctl(1, "cluster", "config", *command.split()).check_returncode()
     seconds = time.monotonic() - began

@@ -77,6 +77,11 @@ class OwnText:
                 self._compared = digests
         return self._content
 
+    async def digest(self) -> str:
+        """Return the digest of the own text, or "" if there is none."""
+        content = await self.content()
+        return "" if content is None else digest_of(content)
+
     async def _compare(self, digest: str) -> tuple[bool | None, bytes | None]:
         self._compared = None
         content = await self._local.text(digest)
@@ -97,10 +102,10 @@ class OwnText:
 
     async def is_named_by(self, version: Version) -> bool:
         """A version of 0.12.0 names no node. It has the word by which its publisher agreed to overwrite."""
-        content = await self.content()
-        if content is None:
+        digest = await self.digest()
+        if not digest:
             return False
-        name = name_of(self._node, digest_of(content))
+        name = name_of(self._node, digest)
         return any(word == name or word.startswith(PUT_WORD) for word in words_of(version.holds))
 
     async def keeps_out(self, version: Version, content: bytes) -> bool:

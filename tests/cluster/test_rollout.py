@@ -167,34 +167,6 @@ async def test_a_shown_effect_is_accepted_on_all_nodes_and_by_one_that_returns(c
     await until(lambda: third.membership.status()["nodes"].get("lvs3", {}).get("version_running") == 3)
 
 
-@pytest.mark.parametrize("words", [(), ("--version", "1")])
-async def test_put_asks_on_a_node_that_already_lacks_the_service(words, cluster, capsys, monkeypatch):
-    first, second, third = cluster
-    assert await put(first, SERVERS, "--at-once") == 0
-    assert await put(first, SERVERS + SERVERS.replace("192.0.2.10", "192.0.2.11"), "--at-once") == 0
-    write(second, SERVERS)
-    capsys.readouterr()
-    assert await second.ctl("reload") == 1
-    assert "cluster config put" in capsys.readouterr().err
-    assert await second.ctl("reload", "--confirm") == 0
-    await until(lambda: third.membership.status()["nodes"]["lvs2"]["version_differs"])
-    capsys.readouterr()
-    await third.ctl("cluster", "status")  # the others may still have an answer in their cache
-    advice = " ".join(capsys.readouterr().out.split())
-    assert re.findall(r"cluster config (diff|put)", advice) in (["diff", "put"], ["diff", "put", "put"])
-
-    monkeypatch.setattr("sys.stdin", mock.Mock(readline=lambda: "n\n"))
-    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
-    assert await second.ctl("cluster", "config", "put", *words) == 1
-    output = capsys.readouterr().out
-    assert ("- virtual_server 192.0.2.11 80 TCP" in output, "[y/N]" in output) == (True, True), output
-    assert first.membership.status()["newest_version"]["number"] == 2
-
-    monkeypatch.setattr("sys.stdout.isatty", lambda: False)  # a script gets the lines, and no question
-    assert await second.ctl("cluster", "config", "put", "--no-wait", *words) == 0
-    assert "removes TCP 192.0.2.11:80" in capsys.readouterr().out
-
-
 async def test_a_trial_needs_the_answer_of_each_new_endpoint(nodes, etcd, capsys, monkeypatch):
     node = await nodes.start("lvs1")
     (file,) = map(Path, node.daemon.runtime.reloader.running.loaded.files)

@@ -638,6 +638,19 @@ async def test_a_node_returns_to_its_own_text_if_that_version_has_failed_in_its_
     assert (await weights([second], "wiki"), await weights([second], "shop")) == ([], [1, 1])
 
 
+async def test_an_undo_fails_while_a_node_cannot_write_its_own_text_back(rolled_back, repository):
+    first, second = rolled_back
+    repository.commit(shop=team_text("shop", 5))
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
+        await confirm(second, repository, "--no-wait")
+        await until(first, lambda: view(first)["nodes"]["lb1"]["version_on_trial"])
+        second.fill_disk()
+        await config(first, "undo", status=1)
+    second.recover_disk()
+    await first.advance(20)
+    assert (await weights([second], "wiki"), await weights([second], "shop")) == ([], [1, 1])
+
+
 async def test_a_node_guards_an_edit_on_trial_that_the_publisher_has_not_seen(cluster, repository):
     first, second = cluster
     repository.commit(shop=team_text("shop", 5))

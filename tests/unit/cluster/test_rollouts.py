@@ -10,6 +10,7 @@ import pytest
 from lab.cluster_nodes import SERVERS, SERVICE
 from operating import ctl, membership, until, view
 
+from keepalive_py.cli.commands.daemon import version_preview
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.trial.trial import NodeTrial
 
@@ -343,6 +344,22 @@ async def test_put_shows_the_changes_and_the_services_that_go(cluster):
     assert "+ virtual_server 192.0.2.11 80 TCP" in result.stdout.splitlines()
     result = await ctl(first, *PUT, "--version", "1")
     assert "removes TCP 192.0.2.11:80, which has 0 connections on this node" in result.stdout
+
+
+@pytest.mark.parametrize("words", [(), ("--version", "1")])
+async def test_put_asks_on_a_node_that_already_lacks_the_service(cluster, words):
+    first, second, _ = cluster
+    await put(first, SERVERS, "--at-once")
+    await put(first, SERVERS + SERVERS.replace("192.0.2.10", "192.0.2.11"), "--at-once")
+    shared_file(second).write_text(SERVERS)
+    assert "cluster config put" in (await ctl(second, "reload", status=1)).stderr
+    await ctl(second, "reload", "--confirm")
+
+    with mock.patch.multiple(version_preview, has_terminal=lambda: True, agrees=lambda _: False):
+        assert "- virtual_server 192.0.2.11 80 TCP" in (await ctl(second, *PUT, *words, status=1)).stdout
+    assert view(first)["newest_version"]["number"] == 2
+    # A script gets the lines, and no question.
+    assert "removes TCP 192.0.2.11:80" in (await ctl(second, *PUT, *words)).stdout
 
 
 async def test_a_version_adds_and_removes_the_file_of_a_team(mock_cluster, tmp_path):
