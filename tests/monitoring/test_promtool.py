@@ -17,7 +17,7 @@ def promtool(*words: str) -> str:
 
 
 def test_rules_are_well_formed() -> None:
-    assert "51 rules found" in promtool("check", "rules", "alerts.yml")
+    assert "52 rules found" in promtool("check", "rules", "alerts.yml")
 
 
 def test_they_fire_when_they_should() -> None:
