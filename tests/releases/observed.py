@@ -254,7 +254,8 @@ class Observation:
 
     def read_everything(self):
         self.command("config export {config}")
-        self.write_config(5)  # ends the hold
+        self.write_config(5)
+        self.ask("POST /v1/config/apply", {})  # ends the hold
         self.config.write_text(self.config.read_text().replace("192.0.2.10 80", "192.0.2.10 81"))
         self.ask("POST /v1/config/apply", {})  # waits for confirmation
         for resource in RESOURCES:
