@@ -26,7 +26,7 @@ def test_no_history_has_a_violation(seed):
 @pytest.mark.parametrize(
     ("owner", "safeguard", "without", "invariant"),
     [
-        (Holds, "load", lambda _: "", "held:"),
+        (Holds, "load", lambda _: None, "held:"),
         (LifeCycle, "_reasons_of_holds", AsyncMock(return_value=[]), "held:"),
         (reload_checks, "harmful_losses", lambda *_: (), "held:"),
         (SharedText, "load", lambda _, files, **__: files, "held:"),

@@ -836,7 +836,7 @@ async def test_a_hold_of_an_earlier_release_names_what_runs(rolled_back):
     file = rolled_back.directory / "state/config/held.json"
     (hold,) = json.loads(file.read_text())["edits"]
     stored = {name: hold[name] for name in ("state", "edit", "before", "why", "effects")}
-    file.write_text(json.dumps({"format_version": 1, "edits": [stored]}))
+    file.write_text(json.dumps({"format_version": 1, "edits": [stored, {**stored, "state": "refused"}]}))
     rolled_back.edit("blog", 3)
     assert rolled_back.at_start() == [1, 1]
     await rolled_back.runtime.life_cycle.recall()
