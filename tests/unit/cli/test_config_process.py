@@ -137,7 +137,7 @@ def test_a_word_counts_for_what_was_shown_alone(daemon: Kept) -> None:
 
 
 @pytest.mark.slow
-def test_going_back_and_staying_there_until_the_files_change(daemon: Kept) -> None:
+def test_going_back_and_staying_there_until_the_files_are_restored(daemon: Kept) -> None:
     daemon.begin()
     daemon.config.write_text(THREE.replace("weight 1", "weight 5"))
     assert daemon.ctl("reload")[0] == 0
@@ -154,6 +154,11 @@ def test_going_back_and_staying_there_until_the_files_change(daemon: Kept) -> No
 
     assert daemon.stop() == 0
     daemon.config.write_text(THREE.replace("weight 1", "weight 6"))
+    daemon.begin()
+    assert daemon.status()["origin"] == "generation 1"
+
+    assert daemon.stop() == 0
+    daemon.config.write_text(f"# restored\n{THREE}")
     daemon.begin()
     found = daemon.status()
     assert (found["generation"], found["origin"], found["instead_of_files"]) == (4, "files", None)
