@@ -14,7 +14,7 @@ from keepalive_py.daemon.trial.server_rules import PATH_REMEDY
 from keepalive_py.daemon.trial.views import NodeView, ServiceView
 from keepalive_py.problem import Problem, Severity
 
-__all__ = ["is_expected", "is_gone", "tests_of", "unrepeated"]
+__all__ = ["PROBE", "is_expected", "is_gone", "tests_of", "unrepeated"]
 
 PROBE: Final = "probe_fails"  # `handshakes_fail`, if a probe has found it and no client
 Condition = Callable[[ServiceView], bool]

@@ -38,7 +38,7 @@ from keepalive_py.daemon.trial.elections import Elections, FindOwners
 from keepalive_py.daemon.trial.evaluation import Evaluation, evaluate_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
-from keepalive_py.daemon.trial.repetition import is_expected, is_gone, tests_of, unrepeated
+from keepalive_py.daemon.trial.repetition import PROBE, is_expected, is_gone, tests_of, unrepeated
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
 from keepalive_py.daemon.trial.sources import ChangedSources, LookUp, OpenGateway
 from keepalive_py.daemon.trial.traffic import Traffic
@@ -151,12 +151,19 @@ class NodeTrial:
         unaffected = set(map(str, await asyncio.to_thread(find_unaffected, self._old_written, config)))
         expected = config.global_defs.expected_problems
         remaining = set(map(str, (await asyncio.to_thread(ConfiguredServices, config)).blocks))
+        # A probe goes only to servers whose path the edit may change, so the others cannot fail one.
+        probed = await asyncio.to_thread(self._probed_services, config)
         self._required = [
             each
             for each in tests
+            if each[0] != PROBE or each[1] in probed
             if each[1] not in unaffected and not is_expected(each, expected) and not is_gone(each, remaining)
         ]
         return unrepeated(self._required, self._before)
+
+    def _probed_services(self, config: Config) -> set[str]:
+        old = self._old_services
+        return {str(key) for key, _ in ConfiguredServices(old.with_own_members(config)).affected_since(old)}
 
     async def _wait_for_first_checks(self) -> None:
         """Wait until every check has a verdict, at most MAX_FIRST_CHECK_TIME.
