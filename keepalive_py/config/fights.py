@@ -51,8 +51,10 @@ def fights(edit: FileEdit, damage: Collection[Diagnostic], losses: Collection[Di
     (old_routed, old_served), (routed, served) = _addresses(edit.old), _addresses(edit.new)
     lost = _attracted(edit.running) - served.keys()
     removed = {address: lines for address, lines in old_served.items() if address in lost} | old_routed
+    # A template's variable vanishes from all its lines, although only one of them may become an error.
+    unsure = {word.partition("/")[0] for old in edit.gone if not errors.is_removed(old) for word in old.words}
     for address, lines in removed.items():
-        if address not in routed and all(map(errors.is_removed, lines)):
+        if address not in routed and str(address) not in unsure and all(map(errors.is_removed, lines)):
             yield digest([str(address), "alone" if errors.has_block(lines[0]) else "with its block"])
     rivals = {rival for loss in damage for rival in loss.rivals}
     for title, block in edit.old.blocks(()).items():
@@ -112,10 +114,12 @@ def _disagreements(
     if not before or before == after:
         return []
     was, now = _agreed_lines(edit.old, old), _agreed_lines(edit.new, new)
+    former_words = {line.words for line in old.walk()}
     names: set[str] = set()
     for fact in was.keys() ^ now.keys():
         if fact in now:
             is_valid = errors.is_sound(now[fact], new)
+            is_valid |= _is_in_misspelt_block(now[fact]) and now[fact].words not in former_words
         else:
             is_valid = was[fact].name != "virtual_router_id" and errors.is_removed(was[fact])  # it must stay
         if is_valid:
@@ -123,6 +127,15 @@ def _disagreements(
     names &= AGREED - {"virtual_router_id"} if has_taken_number else AGREED
     changed = (name for name in names if before[name] != after.get(name))
     return [digest([old.text, name, repr(after.get(name))]) for name in changed]
+
+
+def _is_in_misspelt_block(line: Line) -> bool:
+    """Tell whether a password or a peer is unread only because a block around it is misspelt."""
+    block = line.parent
+    if block is None or block.parent is None or not block.parent.is_closed:
+        return False
+    is_unread = block.keyword is None or block.parent.keyword is None
+    return is_unread and (line.name in AGREED or block.name in AGREED)
 
 
 def _agreement(config: Config, name: str) -> dict[str, object]:

@@ -294,6 +294,10 @@ WOULD_FIGHT = {
     "a password beside a cut file": {"main.conf": MAIN.replace("secret", "another")[: MAIN.index("192.0")]},
     "a password beside a fatal line": {**NEW_PASSWORD, **shop("weight 3", "weight")},
     "a password before a lost brace": {"main.conf": MAIN.replace("secret", "another")[:-2]},
+    "a password in a misspelt instance": {
+        "main.conf": MAIN.replace("secret", "another").replace("nce p", "nse p")
+    },
+    "a password in a misspelt block": {"main.conf": MAIN.replace("secret", "another").replace("tica", "tca")},
     "a password beside a typo": {**main("secret", "another\n priorty 7"), **WIEGHT},
     "a number beside a typo": {**main("id 1", "id 2\n priorty 7"), **WIEGHT},
     "an address beside a typo of its instance": {
@@ -306,6 +310,7 @@ WOULD_FIGHT = {
 }
 NEW_ADDRESS = MAIN.replace("192.0.2.10", "192.0.2.99")
 WOULD_NOT_FIGHT = {
+    "the same password in a misspelt block": main("tica", "tca"),
     "a word in place of an address": main("192.0.2.10", "None"),
     "an address beside an error of its list": main("192.0.2.10", "192.0.2.99\n192.0.2.300"),
     "an address before a lost brace": {"main.conf": NEW_ADDRESS[:-2]},

@@ -176,12 +176,8 @@ ABSENCES = {
     PAIR_EDITS[7]: (),
     PAIR_EDITS[8]: (),
 }
-# The edits within an inner block, each with the first lines of the blocks around it.
-NESTED = {
-    PAIR_EDITS[0]: ("vrrp_instance pair {", "authentication {"),
-    PAIR_EDITS[1]: ("vrrp_instance pair {", "authentication {"),
-    PAIR_EDITS[5]: ("vrrp_instance pair {", "unicast_peer {"),
-}
+# A new peer in a misspelt block cannot be told from any other address.
+NESTED = {PAIR_EDITS[5]: ("unicast_peer {",)}
 
 
 def hides_edit(edit, intended, text):
@@ -266,7 +262,8 @@ TEMPLATE = """\
 global_defs {;router_id <node>;vrrp_version <version>;}
 vrrp_instance VI_<number> {;state <state>;interface <link>;virtual_router_id <number>;priority <priority>
 authentication {;auth_type <method>;auth_pass <password>;};unicast_src_ip <own>;unicast_peer {;<peer>;}
-virtual_ipaddress {;<vip>;<network>.11/<length> dev <link>;};virtual_ipaddress_excluded {;<network>.12;};}
+virtual_ipaddress {;<vip>;<network>.11/<length> dev <link>;};virtual_ipaddress_excluded {;<network>.12;}
+virtual_ipaddress_excluded {;<source>;};virtual_routes {;10.9.0.0/16 dev <link> src <source>;};}
 virtual_server <vip> <port> {;lb_algo wrr;lb_kind <kind>;protocol TCP
 real_server <server> <port> {;weight <weight>;TCP_CHECK {;connect_port <port>;};};}
 virtual_server_group <group> {;<network>.30 <port>;}
@@ -275,7 +272,7 @@ virtual_server group <group> {;protocol TCP;vip_bind_dev <link>;real_server <ser
 SHARED_VALUES = {
     "version": 2, "number": 7, "link": "lo", "method": "PASS", "password": "first", "vip": "192.0.2.10",
     "network": "192.0.2", "length": 24, "port": 80, "kind": "DR", "server": "10.0.0.1", "weight": 3,
-    "group": "web",
+    "group": "web", "source": "192.0.2.13",
 }  # fmt: skip
 NODE_VALUES = [
     {"node": "lb1", "state": "MASTER", "priority": 150, "own": "127.0.0.1", "peer": "127.0.0.2"},
