@@ -118,7 +118,7 @@ async def listen(address, port, way):
 async def flap():
     for value in itertools.cycle("01"):
         Path(HOME, "restless").write_text(value)  # noqa: ASYNC240
-        await asyncio.sleep(0.1)
+        await asyncio.sleep(INTERVAL)
 
 
 async def send_wrong_adverts():
@@ -134,7 +134,7 @@ async def send_wrong_adverts():
             )  # fmt: skip
             for packet in (NONSENSE, *(encode(Advert(**right | mistake)) for mistake in mistakes)):
                 sender.sendto(packet, ("224.0.0.20", 0))
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(INTERVAL)
 
 
 async def hang_up(connect):
@@ -145,7 +145,7 @@ async def hang_up(connect):
             with contextlib.closing(writer):
                 writer.write(request)
                 await asyncio.wait_for(reader.read(waits), 0.1)
-        await asyncio.sleep(0.05)
+        await asyncio.sleep(INTERVAL)
 
 
 async def begin(control, dashboard_port, *, flaps):
