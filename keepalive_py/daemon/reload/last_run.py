@@ -22,6 +22,7 @@ class LastRun:
     config_id: str = ""  # of `--config-id`
     has_stopped: bool = True  # false while it runs, and so after a crash
     confirmed: str = ""  # the digest of files that an operator has confirmed, and that need a restart
+    overruled_hold: str = ""  # why files have run in spite of a hold, until a person has reloaded
 
     @classmethod
     def load(cls, directory: StateDirectory) -> LastRun | None:
@@ -45,4 +46,5 @@ def this_machine() -> str:
 
 
 def _parse(saved: Json) -> LastRun:
+    saved = {"overruled_hold": "", **saved}  # earlier releases lack it
     return LastRun(**{name: typed(saved[name], type(value)) for name, value in asdict(LastRun()).items()})

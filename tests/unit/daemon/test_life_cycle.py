@@ -832,6 +832,37 @@ async def test_a_fight_that_was_reverted_is_new_when_it_comes_again(node):
     assert node.at_start() == [2, 1]
 
 
+@pytest.mark.parametrize("is_taken_back", [True, False])
+async def test_a_rollback_in_two_steps_holds_the_fights_of_both(node, is_taken_back):
+    node.runtime.history.generations.kept = 10
+    first = PAIR.replace(";", "\n")
+    renamed = first.replace("instance a", "instance b")
+    last = renamed.replace(*PASSWORD)
+    for weight, text in enumerate((first, renamed, last if is_taken_back else renamed), 1):
+        node.edit("blog", weight, text)
+        await node.confirm()
+    await node.requests.rollback(3)
+    node.edit("blog", 3, f"# a comment\n{last}")
+    await node.requests.rollback(2)
+    assert node.at_start() == [1 if is_taken_back else 3, 1]
+
+
+async def test_an_overruled_hold_is_reported_after_further_restarts_until_a_person_reloads(tmp_path):
+    node, reported = Node(tmp_path), []
+    options = Options(state_directory=str(tmp_path / "state"))
+    for start in range(4):
+        async with run_daemon(node.main, sockets=False, options=options, strict=False) as daemon:
+            node.runtime, node.requests = daemon.runtime, daemon.runtime.backend.config_state()
+            reported.append("hold_overruled" in {each.kind for each in node.runtime.components.problems()})
+            if start == 0:
+                node.edit("blog", 2)
+                await node.requests.rollback(1)
+                node.main.write_text("# retired\n")
+            elif start == 2:
+                await node.reload()
+    assert reported == [False, True, True, False]
+
+
 async def test_a_hold_of_an_earlier_release_names_what_runs(rolled_back):
     file = rolled_back.directory / "state/config/held.json"
     (hold,) = json.loads(file.read_text())["edits"]
