@@ -18,7 +18,7 @@ from keepalive_py.config.differences import digest
 from keepalive_py.config.language.diagnostics import Diagnostic, Grade
 from keepalive_py.config.model import Config
 from keepalive_py.config.outline import Form, Key, Line, Outline
-from keepalive_py.config.vrrp_consistency import version_of
+from keepalive_py.config.vrrp_consistency import group_of, version_of
 from keepalive_py.net import Address
 
 __all__ = ["fights", "would_fight"]
@@ -31,6 +31,13 @@ AGREED: Final = {
     "key",
     "unicast_peer",
     "advert_int",
+    "mcast_dst_ip",
+}
+# The keywords of `global_defs` that are the default of one of those.
+DEFAULTS: Final = {
+    "vrrp_version": "version",
+    "vrrp_mcast_group4": "mcast_dst_ip",
+    "vrrp_mcast_group6": "mcast_dst_ip",
 }
 
 
@@ -154,6 +161,7 @@ def _agreement(config: Config, name: str) -> dict[str, object]:
         "unicast_peer": sorted({str(peer.address) for peer in instance.unicast_peers}),
         # Version 2 drops an advert with another interval (RFC 3768 section 7.1). Version 3 adopts it.
         "advert_int": int(instance.advert_interval) if version == 2 else None,
+        "mcast_dst_ip": None if instance.unicast_peers else group_of(instance, config.global_defs),
     }
 
 
@@ -163,8 +171,8 @@ def _agreed_lines(outline: Outline, instance: Line) -> dict[tuple[Key, str], Lin
         for line in instance.walk()
         if line.form is not Form.BLOCK
     }
-    default = outline.by_key.get(("global_defs", "vrrp_version"), ())
-    return lines | {(("global_defs", "version"), line.text): line for line in default}
+    defaults = (line for name in DEFAULTS for line in outline.by_key.get(("global_defs", name), ()))
+    return lines | {(("global_defs", DEFAULTS[line.name]), line.text): line for line in defaults}
 
 
 class _Errors:

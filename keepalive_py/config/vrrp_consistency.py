@@ -21,7 +21,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.config.vrrp_trackers import Finding, cleared_weights, ignored_weights, unknown_services
 from keepalive_py.net import Family
 
-__all__ = ["accepts_packets", "check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
+__all__ = ["accepts_packets", "check_vrrp", "first_set", "group_of", "is_strict", "priority_of", "version_of"]
 
 MTU: Final = 1500  # bytes, of Ethernet
 MAX_INTERVAL: Final = 40.95  # s, 12 bits of centiseconds (RFC 9568 section 5.2.7)
@@ -102,13 +102,15 @@ def _instance_findings(instance: VrrpInstance, config: Config, vmac_users: dict[
     return findings
 
 
+def group_of(instance: VrrpInstance, defs: GlobalDefs) -> str:
+    """Return the multicast group of the adverts, which an instance with peers does not use."""
+    if instance.family is Family.INET6:
+        return str(instance.multicast_group or defs.vrrp_mcast_group6 or "ff02::12")
+    return str(instance.multicast_group or defs.vrrp_mcast_group4 or "224.0.0.18")
+
+
 def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
     """Yield an error for each instance whose adverts look like those of an earlier one."""
-    defs = config.global_defs
-    groups = {
-        Family.INET: defs.vrrp_mcast_group4 or "224.0.0.18",
-        Family.INET6: defs.vrrp_mcast_group6 or "ff02::12",
-    }
     first_users: dict[tuple[object, ...], str] = {}  # the first instance with each VRID, interface and path
     for instance in config.vrrp_instances.values():
         if not instance.is_complete:  # it cannot run, so it sends no adverts
@@ -116,7 +118,7 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
         # A path is how adverts travel: a pair of source and unicast peer, or else the multicast group.
         paths = [f"{instance.source} {peer.address}" for peer in instance.unicast_peers]
         if not paths:
-            paths = [str(instance.multicast_group or groups[instance.family])]
+            paths = [group_of(instance, config.global_defs)]
         others = set()
         for path in paths:
             key = (instance.virtual_router_id, instance.interface or instance.vrf, path)

@@ -781,6 +781,9 @@ PASSWORD, ADDRESS = ("first", "second"), ("192.0.2.11;", "")
         ((), ADDRESS, True),
         ((), ("advert_int 1", "advert_int 2"), True),
         ((), ("router_id 1", "router_id 2"), True),
+        ((), ("interface lo", "interface lo;mcast_dst_ip 224.0.0.81"), True),
+        ((), ("vrrp_instance", "global_defs {;vrrp_mcast_group4 224.0.0.81;};vrrp_instance"), True),
+        ((), ("vrrp_instance", "global_defs {;vrrp_mcast_group4 224.0.0.18;};vrrp_instance"), False),
         ((), ("interface lo", "interface lo;priority 7"), False),
         ((), ("192.0.2.11", "192.0.2.1l"), False),  # damage, and no removal
         (PASSWORD, ("instance a", "instance b"), False),
