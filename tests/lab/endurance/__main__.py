@@ -77,7 +77,9 @@ class Run:
         if hangs:
             self.host.run(faults.listen("127.0.0.53", 53, "silent"))
         self.host.loop.set_exception_handler(lambda *_: None)  # the checks break off their TLS
-        self.tasks = self.host.run(faults.begin(f"{HOME}/control", DASHBOARD_PORT, flaps=not self.is_sample))
+        self.tasks = self.host.run(
+            faults.begin(f"{HOME}/control", DASHBOARD_PORT, fills_queues=not self.is_sample)
+        )
 
     def failed_checks(self):
         scrape = subprocess.check_output(

@@ -10,6 +10,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.notify.fifo import REMEMBERED_LINES
 from keepalive_py.wire.vrrp import Advert, encode
 from lab.check_refusals import CHECKS
 from lab.outages.site import SCRIPT, shell
@@ -121,7 +122,7 @@ async def flap():
         await asyncio.sleep(INTERVAL)
 
 
-async def send_wrong_adverts():
+async def send_wrong_adverts(*, fills_queues):
     right = {"version": 2, "virtual_router_id": 51, "priority": 100, "interval": 1, "authentication": 1}
     right |= {"password": b"secret", "addresses": (ip_address("192.0.2.10"),)}
     with run_in("far", lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, 112)) as sender:
@@ -134,7 +135,8 @@ async def send_wrong_adverts():
             )  # fmt: skip
             for packet in (NONSENSE, *(encode(Advert(**right | mistake)) for mistake in mistakes)):
                 sender.sendto(packet, ("224.0.0.20", 0))
-            await asyncio.sleep(INTERVAL)
+            # Each round writes a line to the FIFO, which remembers the last ones. Fill that in the warm-up.
+            await asyncio.sleep(0.02 if fills_queues and count < REMEMBERED_LINES else INTERVAL)
 
 
 async def hang_up(connect):
@@ -148,7 +150,7 @@ async def hang_up(connect):
         await asyncio.sleep(INTERVAL)
 
 
-async def begin(control, dashboard_port, *, flaps):
+async def begin(control, dashboard_port, *, fills_queues):
     """Start all faults in the running loop, and return their tasks."""
     for way in REPLIES:
         await listen(WAYS[way], PORT, way)
@@ -157,5 +159,7 @@ async def begin(control, dashboard_port, *, flaps):
         lambda: asyncio.open_connection("192.0.2.1", 9443),  # without the TLS that it expects
         lambda: asyncio.open_connection("127.0.0.1", dashboard_port),
     )
-    faults = [send_wrong_adverts(), *map(hang_up, connections), *([flap()] if flaps else [])]
+    faults = [send_wrong_adverts(fills_queues=fills_queues), *map(hang_up, connections)]
+    if fills_queues:
+        faults.append(flap())
     return list(map(asyncio.create_task, faults))
