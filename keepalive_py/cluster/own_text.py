@@ -101,12 +101,14 @@ class OwnText:
         return True, self._files.pack({path: text for path, text in texts.items() if text is not None}) or b""
 
     async def is_named_by(self, version: Version) -> bool:
-        """A version of 0.12.0 names no node. It has the word by which its publisher agreed to overwrite."""
+        """A version of 0.12.0 names no node. It has the word by which its publisher agreed to overwrite, who
+        was shown only the nodes that its rollout has waited for. Later releases do not store that word."""
         digest = await self.digest()
         if not digest:
             return False
-        name = name_of(self._node, digest)
-        return any(word == name or word.startswith(PUT_WORD) for word in words_of(version.holds))
+        words = words_of(version.holds)
+        has_consent = not version.is_complete and any(word.startswith(PUT_WORD) for word in words)
+        return has_consent or name_of(self._node, digest) in words
 
     async def keeps_out(self, version: Version, content: bytes) -> bool:
         """Return whether this node has a text of its own, which this version must not replace."""

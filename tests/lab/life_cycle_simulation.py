@@ -279,7 +279,10 @@ class History:
             host.name in own_texts or (each.local.running and each.local.running.number >= self.last_undo)
             for host, each in zip(self.hosts, rollouts, strict=True)
         )
-        has_ended = newest.is_complete or (newest.failure and not must_go_back(newest))
+        is_passed_by_all = (
+            not newest.is_rollback and not newest.failure and all(each._passed for each in rollouts)
+        )
+        has_ended = newest.is_complete or is_passed_by_all or (newest.failure and not must_go_back(newest))
         return (
             is_idle
             and is_known

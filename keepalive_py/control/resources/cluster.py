@@ -194,7 +194,8 @@ CLUSTER: Final = (
         method="GET",
         path="/v1/cluster/versions",
         summary="List the versions of the shared configuration file.",
-        answer="Number, author, reason, time and failure of each, the newest first; [] without a cluster.",
+        answer="Number, author, reason, time and failure of each, the newest first; [] without a cluster. "
+        "The cluster is paused while one has `starts_pause`.",
         role=Role.READER,
         scope=Scope.NODE,
         shape=list[shapes.Json],

@@ -22,7 +22,8 @@ def test_long_notes_are_wrapped_and_lose_no_word(capsys, monkeypatch, is_termina
     }
     monkeypatch.setattr(sys.stdout, "isatty", lambda: is_terminal)
 
-    run(SimpleNamespace(get=lambda _: reply), SimpleNamespace(json=False, watch=None, check=False))
+    replies = {"/v1/cluster": reply, "/v1/cluster/versions": []}
+    run(SimpleNamespace(get=replies.get), SimpleNamespace(json=False, watch=None, check=False))
 
     _, row, *remarks = capsys.readouterr().out.splitlines()
     assert row.endswith("192.0.2.1 and 39 more" if is_terminal else "192.0.2.40")

@@ -20,6 +20,7 @@ from operating import ctl, membership, until, view
 
 from keepalive_py.cli.commands.daemon import checkout as reading
 from keepalive_py.cli.commands.daemon import cluster_config
+from keepalive_py.cluster import publisher as publisher_module
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.resource import Call
@@ -435,6 +436,7 @@ async def test_going_back_pauses_the_cluster_until_a_plain_revert(cluster, repos
     harmful = repository.commit(blog=WRONG_SERVER)
     await put(first, repository)
     await config(second, *words)
+    assert PAUSED in (await ctl(first, "cluster", "status", "--check")).stdout
 
     # These equal what runs, but do not show that git is corrected.
     await put(first, older)
@@ -452,6 +454,7 @@ async def test_going_back_pauses_the_cluster_until_a_plain_revert(cluster, repos
 
     repository.git("revert", "--no-edit", other, harmful)
     await put(first, repository)
+    assert PAUSED not in (await ctl(first, "cluster", "status")).stdout
     repository.commit(blog=WRONG_SERVER)  # after the revert, this is a new decision
     await put(first, repository)
 
@@ -524,6 +527,35 @@ async def test_a_failed_commit_is_tried_again_but_not_for_the_commit_of_another_
         repository.commit(shop=team_text("shop", 5))
         await put(first, repository, "--accept")
     assert await weights(cluster, "shop") == [5, 5]
+
+
+async def test_a_further_attempt_cannot_be_overtaken_at_once(cluster, repository):
+    first, second = cluster
+    repository.commit(blog=HARMFUL)
+    with fail_checks_of_the_broken_port(cluster):
+        await put(first, repository, status=1)
+    with mock.patch.object(NodeTrial, "watch", side_effect=slow_trial):
+        with mock.patch.object(NodeTrial, "require", return_value=""):
+            await put(first, repository, "--no-wait")
+            await first.advance(1)
+        repository.commit()
+        assert "leave out --at-once" in await refused(second, repository, "--at-once")
+
+
+async def test_a_version_that_all_nodes_have_passed_still_gets_its_trial(cluster, repository):
+    first, _ = cluster
+    repository.commit(blog=HARMFUL)
+    with fail_checks_of_the_broken_port(cluster), mock.patch.object(NodeTrial, "require", return_value=""):
+        await put(first, repository, status=1)
+        for node in cluster:
+            await run_edit(cluster, node, shop=team_text("shop", 4))
+        word = word_in(await put(first, "--version", 2, status=1))
+        await first.advance(3)
+        assert "the blog has no server" in await put(first, "--version", 3, "--confirm", word, status=1)
+        assert await weights(cluster, "shop") == [4, 4]
+
+        await put(first, "--version", 1, "--confirm", word_in((await ctl(first, "cluster", "status")).stdout))
+    assert await weights(cluster, "shop") == [1, 1]
 
 
 async def test_a_failed_test_must_be_repeated_on_the_node_that_has_shown_the_harm(cluster, repository):
@@ -600,6 +632,22 @@ async def test_a_rolled_back_node_that_was_away_stays_behind_until_its_hold_ends
     await ctl(second, "reload", "--confirm", view(first)["nodes"]["lb2"]["hold"])
     await first.advance(5)
     assert await weights(rolled_back, "shop") == [5, 5]  # it was merely behind then
+
+
+async def test_a_word_of_0_12_does_not_name_a_node_that_was_away(rolled_back, repository):
+    """That release stores whatever word its caller has passed, and has shown only the present nodes."""
+    first, second = rolled_back
+    await second.stop()
+    await first.advance(3)
+    repository.commit(shop=team_text("shop", 5))
+    with mock.patch.object(publisher_module, "HOLD_WORD", ""):
+        await put(first, repository, "--confirm", "put-123456")
+    await second.start()
+    await first.advance(5)
+    assert await weights([second], "wiki") == []
+
+    await put(first, "--version", 3, "--confirm", word_in((await ctl(first, "cluster", "status")).stdout))
+    assert await weights(rolled_back, "wiki") == [1, 1]
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)], ids=["there", "on a later node"])

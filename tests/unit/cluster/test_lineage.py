@@ -46,6 +46,15 @@ CASES = {
     "the word": ([A, B, BACK, files("c", holds="resumes")], []),
     "the word, in rollout": ([A, B, BACK, files("c", holds="resumes", is_complete=False)], PAUSED),
     "0.12.0 has published other files of a node": ([A, B, BACK, files("c")], PAUSED),
+    "0.12.0 has published the files of another node after an undo": (
+        [A, files("b"), repeated("a", is_undo=True), files("c", node="lb2")],
+        PAUSED,
+    ),
+    "0.12.0 has gone on after an older version": ([A, files("b"), BACK, files("c", node="lb2")], []),
+    "a further attempt whose first one is deleted": (
+        [None, None, repeated("a", node="lb2", good=3), repeated("b"), files("c")],
+        [],
+    ),
     "0.12.0 has published a correction": ([A, files("b"), BACK, files("c")], []),
     "a failed trial": ([A, failed(B)], [("FAILED", 2)]),
     "a full disk": ([A, failed(B, effects="")], []),
