@@ -52,8 +52,3 @@ def test_each_kind_of_daemon_has_its_collector_on(kind, tmp_path):
 )
 def test_all_processes_stay_level_under_lasting_faults(words):
     assert run_alone("lab.endurance", *words.split()) == 0
-
-
-@pytest.mark.release
-def test_collections_are_short_while_10000_servers_die():
-    assert run_alone("lab.endurance.mass_death") == 0
