@@ -6,7 +6,7 @@
   vars:
     config_file: /etc/keepalived/keepalived.conf
     trial_seconds: 10
-    hold: ""  # -e hold=WORD,WORD brings back what these holds have undone; each node has its own word
+    hold: ""  # -e hold=WORD,WORD ends these holds, whatever the file has; each node has its own word
     confirm: "{{ '--confirm ' ~ hold | quote if hold else '' }}"
     connect_timeout: 2
     web_servers: [10.0.0.11, 10.0.0.12]

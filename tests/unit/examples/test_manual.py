@@ -145,7 +145,7 @@ def git(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("release", [None, LAST_RELEASE])
-async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_daemon, git, release):
+async def test_git_deploys_the_correction_of_a_rollback_only_with_its_word(live_daemon, git, release):
     origin, clone, control, commit, run = git
     deploy = source_of(release) / DEPLOY.relative_to(ROOT) if release else DEPLOY
 
@@ -182,7 +182,11 @@ async def test_git_deploys_the_correction_of_a_rollback_and_nothing_less(live_da
     await expect(1, 1)
 
     commit(shop("weight 1") | blog("weight 2"))
-    assert await status_of(deploy, clone) == 0
+    done = await asyncio.to_thread(run, deploy, clone)
+    assert done.returncode == 1, done
+    await expect(1, 1)
+    word = re.search(r"--confirm (hold-\w+)", done.stderr)[1]
+    assert await status_of("env", f"HOLD={word}", deploy, clone) == 0
     await expect(1, 2)
 
 
