@@ -18,6 +18,7 @@ FILE = "/etc/keepalived/keepalived.conf"
 STEP = re.compile(r"(?m)^( *)lb1# (.*)\n((?:(?! *(?:lb1# |```)).*\n)*)")
 # What differs in each run: version, host, process, digests, dates and durations.
 VARIABLE = re.compile(
+    r"hold-[0-9a-f]{6}|"
     r"(?<=keepalive-py )\d\S+ on \S+|pid \d+|\b[0-9a-f]{16}\b|"
     r"\d{4}-\d\d-\d\d|\d\d:\d\d:\d\d|\b([\d.]+ ?[mµ]?[smh]\b ?)+"
 )
